@@ -32,6 +32,8 @@ pub(super) struct ApiServer {
     pub(super) unschedulable: Vec<String>,
     /// Writes fail with 503.
     pub(super) is_down: bool,
+    /// Responses take up to this many milliseconds longer.
+    pub(super) lag_millis: u64,
 }
 
 pub(super) fn text(value: &Value) -> &str {
@@ -99,10 +101,14 @@ impl TestEdge for ApiServer {
             KubernetesEffect::Call(call, extras) => context.call_with(call, extras),
             KubernetesEffect::Respond(id, response) => context.respond(id, response),
             KubernetesEffect::Write(slot, write) => {
-                let result = self.write(&write, context).map(|()| String::new());
+                let token = (write.path.ends_with("/token"))
+                    .then(|| json!({ "status": { "token": "t" } }).to_string());
+                let result = self
+                    .write(&write, context)
+                    .map(|()| token.unwrap_or_default());
                 let message = format!("cannot write {}", write.path);
                 let result = result.map_err(|code| ApiWriteFailure { code, message });
-                let delay = Duration::from_millis(context.random_below(20));
+                let delay = Duration::from_millis(context.random_below(20 + self.lag_millis));
                 context.notify_after(delay, KubernetesNotice::Written(slot, result));
             }
             KubernetesEffect::Resolve { agent, host } => {

@@ -1,6 +1,7 @@
 //! The core against the real master and agents, in the SDK's test cluster.
 
 mod api_server;
+mod bursts;
 mod kubelet;
 mod site;
 

@@ -27,6 +27,10 @@ pub(super) struct KubernetesCoreCluster {
     replicas: BTreeMap<String, usize>,
     /// The scheduler's bind calls in flight, with their nodes.
     binding: BTreeMap<String, (RequestId, String)>,
+    /// The failed calls, each of which kube-scheduler reports as `FailedScheduling`.
+    failed_calls: Vec<String>,
+    /// The scheduler prefers the emptiest node to the first one, and needs this long to choose it.
+    pub(super) scoring_time: Option<Duration>,
     n_pods: usize,
     cores: usize,
 }
@@ -65,6 +69,8 @@ impl KubernetesCoreCluster {
             cluster,
             replicas: BTreeMap::new(),
             binding: BTreeMap::new(),
+            failed_calls: Vec::new(),
+            scoring_time: None,
             n_pods: 0,
             cores,
         };
@@ -209,7 +215,15 @@ impl KubernetesCoreCluster {
     /// Filters one pod at a time and binds in the background, as kube-scheduler does.
     fn play_scheduler(&mut self) {
         let (cluster, kubernetes) = (&mut self.cluster, self.kubernetes);
-        (self.binding).retain(|_, (id, _)| cluster.take_response(kubernetes, *id).is_none());
+        self.binding.retain(|name, (id, _)| {
+            let response = cluster.take_response(kubernetes, *id);
+            let failure = response
+                .iter()
+                .filter(|it| !matches!(it, Ok(ExtenderResponse::Bound)));
+            self.failed_calls
+                .extend(failure.map(|it| format!("{name}: {it:?}")));
+            response.is_none()
+        });
         for name in self.names(|pod| pod["spec"]["nodeName"].is_null()) {
             let is_waiting =
                 self.binding.contains_key(&name) || self.api().unschedulable.contains(&name);
@@ -228,11 +242,19 @@ impl KubernetesCoreCluster {
                 uid: name.clone(),
                 nodes,
             };
-            match self.cluster.request(kubernetes, filter) {
+            let response = self.cluster.request(kubernetes, filter);
+            if !matches!(response, Ok(ExtenderResponse::Nodes(_))) {
+                self.failed_calls.push(format!("{name}: {response:?}"));
+            }
+            match response {
                 Ok(ExtenderResponse::Refused(message)) => self.refuse(&name, &message),
                 response => {
                     self.change(|api, _| api.unschedulable.retain(|it| *it != name));
-                    if let Ok(ExtenderResponse::Nodes(nodes)) = response {
+                    if let Ok(ExtenderResponse::Nodes(mut nodes)) = response {
+                        if let Some(time) = self.scoring_time {
+                            nodes.sort_by_key(|node| self.n_placed(node));
+                            self.cluster.run_for(time);
+                        }
                         let bind = ExtenderRequest::Bind {
                             uid: name.clone(),
                             node: nodes[0].clone(),
@@ -263,6 +285,17 @@ impl KubernetesCoreCluster {
                 api.show_pod(name, context);
             }
         });
+    }
+
+    /// The `FailedScheduling` warnings of the scheduler and of the core.
+    pub(super) fn scheduling_warnings(&self) -> Vec<String> {
+        let events = self
+            .api()
+            .others
+            .values()
+            .filter(|it| it["reason"] == "FailedScheduling");
+        let messages = events.map(|it| text(&it["message"]).to_owned());
+        messages.chain(self.failed_calls.clone()).collect()
     }
 
     pub(super) fn ready_nodes(&self) -> Vec<String> {

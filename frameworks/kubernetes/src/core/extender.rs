@@ -28,6 +28,8 @@ const FILTER_WAIT_BEHIND_OTHERS: Duration = Duration::from_millis(200);
 const CALL_WAIT: Duration = Duration::from_secs(2);
 /// A pod that the scheduler does not bring back in this time fails one of its own filters.
 const RETURN_WAIT: Duration = Duration::from_secs(10);
+/// A pod that has been bound for this long is also warned of declined offers.
+const LAUNCH_WAIT: Duration = Duration::from_secs(30);
 /// How often a reason of the same kind is reported to pods again, and to how many pods of each
 /// entry.
 const REASON_REPEAT_INTERVAL: Duration = Duration::from_secs(30);
@@ -268,6 +270,8 @@ impl KubernetesCore {
         else {
             return;
         };
+        // A Binding that is on its way decides the call, even if the offer has expired meanwhile.
+        let is_placed = has_offer || !self.outbox.is_idle(&ApiWriteSlot::Bind(uid.clone()));
         match step {
             PodSchedulingStep::Woken(until) | PodSchedulingStep::Passed(until)
                 if until <= self.now =>
@@ -278,7 +282,7 @@ impl KubernetesCore {
                 request: id,
                 node,
                 until,
-            } if until <= self.now && !has_offer => {
+            } if until <= self.now && !is_placed => {
                 self.set_step(uid, PodSchedulingStep::Woken(self.now + RETURN_WAIT));
                 self.respond(
                     id,
@@ -294,6 +298,21 @@ impl KubernetesCore {
             | PodSchedulingStep::Parked(_)
             | PodSchedulingStep::Bound => {}
         }
+    }
+
+    /// Whether the master has no room for an entry. A declined offer is no sign of that: the
+    /// scheduler often chooses another node than the master did, and ordinary offers continue.
+    pub(super) fn lacks_room(&self, key: &str) -> bool {
+        (self.scheduler.wait_reason(key)).is_some_and(|reason| reason.kind != "declined")
+    }
+
+    /// Whether the reason of a bound pod's entry deserves a warning to that pod.
+    fn is_stuck(&self, uid: &PodUid) -> bool {
+        self.pods.get(uid).is_some_and(|state| {
+            let is_late = state.started.is_some_and(|at| at + LAUNCH_WAIT <= self.now);
+            (state.ticket.as_ref())
+                .is_some_and(|it| it.offer.is_none() && (is_late || self.lacks_room(&it.key)))
+        })
     }
 
     /// Shows the master's new reasons in `kubectl describe pod`.
@@ -323,7 +342,9 @@ impl KubernetesCore {
                 Some(PodSchedulingStep::Parked(reported)) if reported != fingerprint(&reason) => {
                     self.wake(&uid)
                 }
-                Some(PodSchedulingStep::Bound) => self.warn_pod(&uid, "FailedScheduling", &reason),
+                Some(PodSchedulingStep::Bound) if self.is_stuck(&uid) => {
+                    self.warn_pod(&uid, "FailedScheduling", &reason)
+                }
                 _ => {}
             }
         }

@@ -226,7 +226,7 @@ impl KubernetesCore {
         let is_parked = steps
             .clone()
             .any(|(_, step)| matches!(step, PodSchedulingStep::Parked(_)));
-        let is_hopeless = is_parked || self.scheduler.wait_reason(key).is_some();
+        let is_hopeless = is_parked || self.lacks_room(key);
         let steps = steps
             .filter(|(_, step)| has_offers || matches!(step, PodSchedulingStep::Filtering { .. }));
         let mut steps: Vec<(PodUid, PodSchedulingStep)> = steps
