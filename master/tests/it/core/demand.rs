@@ -7,13 +7,12 @@ use allotment_proto::scheduler::call::Type;
 use allotment_proto::{allot, convert};
 
 use crate::core::cluster::{
-    CoreTestCluster, SECOND, TestAgentHandle, TestFrameworkHandle, call_of, offered_resources,
-    record, resources, task,
+    CoreTestCluster, SECOND, TestFrameworkHandle, call_of, offered_resources, record, resources,
+    task,
 };
 use crate::core::preemption::guarantees;
-use crate::core::shares::quota;
 
-fn entry(needs: &str) -> allot::WaitingTasks {
+pub(super) fn entry(needs: &str) -> allot::WaitingTasks {
     let shape = allot::TaskShape {
         resources: convert::resources_to_wire(&resources(needs), None),
         ..Default::default()
@@ -26,7 +25,7 @@ fn entry(needs: &str) -> allot::WaitingTasks {
     }
 }
 
-fn send_demand(
+pub(super) fn send_demand(
     c: &mut CoreTestCluster,
     fw: &TestFrameworkHandle,
     waiting: Vec<allot::WaitingTasks>,
@@ -40,7 +39,7 @@ fn send_demand(
     c.calls(fw, call);
 }
 
-fn labelled(mut task: mesos::TaskInfo, key: &str, value: &str) -> mesos::TaskInfo {
+pub(super) fn labelled(mut task: mesos::TaskInfo, key: &str, value: &str) -> mesos::TaskInfo {
     task.labels
         .get_or_insert_default()
         .labels
@@ -51,7 +50,7 @@ fn labelled(mut task: mesos::TaskInfo, key: &str, value: &str) -> mesos::TaskInf
     task
 }
 
-fn offers(c: &mut CoreTestCluster, fw: &TestFrameworkHandle) -> Vec<mesos::Offer> {
+pub(super) fn offers(c: &mut CoreTestCluster, fw: &TestFrameworkHandle) -> Vec<mesos::Offer> {
     c.turn();
     c.drain_framework_inbox(fw)
         .into_iter()
@@ -216,155 +215,4 @@ fn a_new_leader_knows_the_preemption_setting_and_the_policies_of_tasks() {
     c.pass(3 * SECOND, &[&agent]);
     assert_eq!(c.killed(&agent), "c");
     c.drain_framework_inbox(&prod);
-}
-
-/// The smallest cluster that the planner treats as large.
-const LARGE: usize = 257;
-
-#[test]
-fn a_large_cluster_offers_only_what_some_entry_can_use() {
-    let mut c = CoreTestCluster::new();
-    for number in 0..LARGE {
-        c.agent(&format!("a{number}"), "cpus:1; mem:4096");
-    }
-    let fw = c.framework("dev");
-    send_demand(&mut c, &fw, vec![entry("cpus:2; mem:64")]);
-    assert_eq!(offers(&mut c, &fw).len(), 0);
-    let small = allot::WaitingTasks {
-        key: "small".to_owned(),
-        ..entry("cpus:1; mem:128")
-    };
-    send_demand(&mut c, &fw, vec![entry("cpus:2; mem:64"), small]);
-    assert_eq!(offers(&mut c, &fw).len(), LARGE);
-}
-
-/// A large cluster whose agents each run eight tasks of `dev`, named `AGENT-0` to `AGENT-7`.
-fn full_large_cluster() -> (CoreTestCluster, TestFrameworkHandle, Vec<TestAgentHandle>) {
-    let mut c = CoreTestCluster::new();
-    c.checked = false;
-    let agents = (0..LARGE).map(|number| c.agent(&format!("a{number}"), "cpus:8; mem:256"));
-    let agents: Vec<_> = agents.collect();
-    let dev = c.framework("dev");
-    for offer in offers(&mut c, &dev) {
-        let id = |number| format!("{}-{number}", offer.hostname);
-        let tasks = (0..8).map(|number| task(&id(number), &offer, "cpus:1; mem:32"));
-        c.accepts(&dev, &offer, tasks.collect());
-    }
-    for agent in &agents {
-        assert_eq!(c.launched(agent).len(), 8);
-    }
-    (c, dev, agents)
-}
-
-fn waiting(c: &mut CoreTestCluster) -> Vec<allot::WaitingView> {
-    match c.ask(MasterRequest::GetDemand) {
-        Ok(MasterReply::Demand(view)) => view.waiting,
-        other => panic!("{other:?}"),
-    }
-}
-
-#[test]
-fn held_room_is_offered_while_the_planner_pauses() {
-    let (mut c, dev, agents) = full_large_cluster();
-    let wide = c.framework("wide");
-    send_demand(&mut c, &wide, vec![entry("cpus:2; mem:64")]);
-    assert_eq!(offers(&mut c, &wide).len(), 0);
-    let cause = waiting(&mut c).remove(0).cause.unwrap();
-    let held: usize = cause.rsplit_once("agent a").unwrap().1.parse().unwrap();
-    // The plan over 2,056 tasks pauses the planner for much longer than these two rounds.
-    for (number, n_offers) in [(0, 0), (1, 1)] {
-        let id = format!("a{held}-{number}");
-        c.transitions(&agents[held], &dev, &id, TaskState::TaskFinished);
-        assert_eq!(offers(&mut c, &wide).len(), n_offers);
-    }
-    c.receives_nothing(&dev);
-    c.check();
-}
-
-#[test]
-fn a_replacement_takes_room_on_any_agent_while_the_planner_pauses() {
-    for (replaces, freed) in [(true, 100), (true, 200), (false, 100)] {
-        let (mut c, dev, agents) = full_large_cluster();
-        // The rival has the lower share, so every ordinary offer goes to it.
-        let rival = c.framework("rival");
-        let update = allot::WaitingTasks {
-            replaces: Vec::from_iter(replaces.then(|| "a5-0".to_owned())),
-            ..entry("cpus:1; mem:32")
-        };
-        send_demand(&mut c, &dev, vec![update]);
-        assert_eq!(offers(&mut c, &dev).len(), 0);
-        let cause = waiting(&mut c).remove(0).cause.unwrap();
-        assert!(!cause.ends_with(&format!("agent a{freed}")), "{cause}");
-        for (number, is_for_update) in [(0, replaces), (1, false)] {
-            let id = format!("a{freed}-{number}");
-            c.transitions(&agents[freed], &dev, &id, TaskState::TaskFinished);
-            let n_offers = [&dev, &rival].map(|fw| offers(&mut c, fw).len());
-            assert_eq!(n_offers, [is_for_update, !is_for_update].map(usize::from));
-        }
-        c.check();
-    }
-}
-
-#[test]
-fn a_replacement_leaves_the_room_that_it_cannot_use_to_others() {
-    for obstacle in ["none", "constraint", "other group", "limit", "size"] {
-        let (mut c, dev, agents) = full_large_cluster();
-        let rival = c.framework("rival");
-        let mut update = entry(if obstacle == "size" {
-            "cpus:2; mem:32"
-        } else {
-            "cpus:1; mem:32"
-        });
-        update.replaces = vec!["a5-0".to_owned()];
-        let group = |agents: &[TestAgentHandle], capacity| allot::AgentGroup {
-            agents: agents.iter().map(|it| it.id.to_string()).collect(),
-            capacity,
-            running: None,
-        };
-        let groups = match obstacle {
-            "constraint" => vec![group(&agents[..50], None)],
-            "other group" => vec![group(&agents[..50], None), group(&agents[50..], Some(0))],
-            _ => vec![group(&agents, None)],
-        };
-        update.tasks[0].eligible = Some(allot::EligibleAgents {
-            groups,
-            unchanged: None,
-        });
-        send_demand(&mut c, &dev, vec![update]);
-        assert_eq!(offers(&mut c, &dev).len(), 0);
-        if obstacle == "limit" {
-            let mut lowered = quota("dev", None, Some(1.0));
-            lowered.force = Some(true);
-            c.ask(MasterRequest::SetQuota(lowered)).unwrap();
-        }
-        c.transitions(&agents[100], &dev, "a100-0", TaskState::TaskFinished);
-        let n_offers = [&dev, &rival].map(|fw| offers(&mut c, fw).len());
-        let is_usable = obstacle == "none";
-        assert_eq!(
-            n_offers,
-            [is_usable, !is_usable].map(usize::from),
-            "{obstacle}"
-        );
-        c.check();
-    }
-}
-
-#[test]
-fn one_plan_explains_a_thousand_entries_on_a_large_cluster() {
-    let (mut c, _dev, _agents) = full_large_cluster();
-    let frameworks = Vec::from_iter((0..10).map(|team| c.framework(&format!("team{team}"))));
-    for fw in &frameworks {
-        let entries = (0..100).map(|number| allot::WaitingTasks {
-            key: format!("k{number}"),
-            count: 1000,
-            ..entry("cpus:2; mem:64")
-        });
-        send_demand(&mut c, fw, entries.collect());
-    }
-    c.turn();
-    let explained = waiting(&mut c).into_iter().filter(|it| it.state.is_some());
-    assert_eq!(explained.count(), 1000);
-    for fw in &frameworks {
-        c.drain_framework_inbox(fw);
-    }
 }

@@ -10,6 +10,8 @@ mod frameworks;
 mod gone;
 mod hostile;
 mod large;
+mod large_cluster;
+mod large_shares;
 mod lifetime;
 mod network;
 mod offers;

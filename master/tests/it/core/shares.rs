@@ -49,7 +49,11 @@ fn set(
     }
 }
 
-fn activity(c: &mut CoreTestCluster, agent: &str, activity: Activity) -> allot::AgentView {
+pub(super) fn activity(
+    c: &mut CoreTestCluster,
+    agent: &str,
+    activity: Activity,
+) -> allot::AgentView {
     let request = allot::SetAgentRequest {
         agent: agent.to_owned(),
         activity: activity.into(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use allotment_types::{FrameworkId, ResourceName, Resources, Role};
+use allotment_types::{FrameworkId, Resources, Role};
 
 use super::order::SHARE_SCALE;
 use super::{DemandPlanner, PlanningEntry, PlanningHost};
@@ -115,16 +115,10 @@ fn is_rival_of(earlier: &WaitingUnits, later: &WaitingUnits) -> bool {
 
 pub(super) fn could_use(waiting: &WaitingUnits, host: &PlanningHost<'_>) -> bool {
     waiting.shapes.iter().any(|shape| {
-        host.summary.total_amounts.covers(shape.amounts)
+        host.is_large_enough(shape)
             && shape
                 .eligible
                 .as_ref()
                 .is_none_or(|eligible| eligible.group_of.contains_key(host.id))
-            && shape
-                .resources
-                .scalars()
-                // These two are compared above, without reading the agent's resources.
-                .filter(|(name, _)| **name != ResourceName::CPUS && **name != ResourceName::MEM)
-                .all(|(name, amount)| amount <= host.total.scalar(name))
     })
 }

@@ -4,7 +4,9 @@
 //! cluster only the first searches of a plan do that. The later ones compare a sample, as
 //! Kubernetes' scheduler does, so that the cost of a unit does not grow with the cluster.
 
-use super::DemandPlanner;
+use allotment_types::ResourceName;
+
+use super::{DemandPlanner, PlanningHost};
 use crate::core::demand::LARGE_CLUSTER;
 use crate::core::demand::statement::WaitingShape;
 use crate::core::demand::summary::MainAmounts;
@@ -50,12 +52,23 @@ impl SearchScope {
     }
 }
 
+impl PlanningHost<'_> {
+    /// Whether the empty agent has every amount that a task of the shape needs.
+    pub(super) fn is_large_enough(&self, shape: &WaitingShape) -> bool {
+        self.summary.total_amounts.covers(shape.amounts)
+            && (shape.resources.scalars())
+                // These two are compared above, without reading the agent's resources.
+                .filter(|(name, _)| **name != ResourceName::CPUS && **name != ResourceName::MEM)
+                .all(|(name, amount)| amount <= self.total.scalar(name))
+    }
+}
+
 /// The progress of one search for one shape.
 pub(super) struct HostScan<'s> {
     /// The indexes of the hosts that are not examined yet.
     remaining: Box<dyn Iterator<Item = usize> + 's>,
     scope: SearchScope,
-    needs: MainAmounts,
+    shape: &'s WaitingShape,
     /// The number of hosts that were examined for the current task.
     n_examined: usize,
     n_skipped: usize,
@@ -85,15 +98,20 @@ impl HostScan<'_> {
             return None;
         }
         self.n_examined += 1;
+        let needs = self.shape.amounts;
         self.remaining.find(|at| {
             let host = &planner.hosts[*at];
             let is_candidate = match self.scope {
-                SearchScope::BestIdle => host.may_start(self.needs),
+                SearchScope::BestIdle => host.may_start(needs),
                 SearchScope::AnyIdle | SearchScope::BestIdleOrHeld => {
-                    host.idle_amounts.covers(self.needs)
+                    host.idle_amounts.covers(needs)
+                }
+                // Agents without a rare resource must not use up the sample.
+                SearchScope::BestNearby if planner.is_sampling() => {
+                    host.is_large_enough(self.shape)
                 }
                 SearchScope::Best | SearchScope::BestNearby | SearchScope::Any => {
-                    host.summary.total_amounts.covers(self.needs)
+                    host.summary.total_amounts.covers(needs)
                 }
                 SearchScope::AnySize => true,
             };
@@ -146,7 +164,7 @@ impl DemandPlanner<'_> {
         HostScan {
             remaining,
             scope,
-            needs,
+            shape,
             n_examined: 0,
             n_skipped: 0,
         }
