@@ -316,7 +316,7 @@ impl CoreTestCluster {
         self.now = end;
     }
 
-    fn answer_pings(&mut self, ag: &TestAgentHandle) {
+    pub(crate) fn answer_pings(&mut self, ag: &TestAgentHandle) {
         let inbox = self.agent_inbox.entry(ag.conn).or_default();
         let pings: Vec<u64> = inbox
             .iter()

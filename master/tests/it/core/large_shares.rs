@@ -8,8 +8,6 @@ use std::time::Duration;
 
 use allotment_master::core::MasterRequest;
 use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_types::Timestamp;
 
@@ -129,14 +127,8 @@ impl BusyCluster {
             }
         }
         for agent in self.agents.values() {
-            for message in self.c.drain_agent_inbox(agent) {
-                if let Message::Ping(ping) = message {
-                    let pong = allot::Pong {
-                        sequence: ping.sequence,
-                    };
-                    self.c.agent_sends(agent, AgentMessageKind::Pong(pong));
-                }
-            }
+            self.c.answer_pings(agent);
+            self.c.drain_agent_inbox(agent);
         }
     }
 
@@ -179,7 +171,4 @@ fn teams_with_wider_tasks_reach_their_shares_of_a_cluster_that_another_has_fille
         assert!(generation < 10, "{used:?}, but {fair:?} is fair");
     }
     cluster.c.check();
-    for agent in cluster.agents.values() {
-        cluster.c.drain_agent_inbox(agent);
-    }
 }
