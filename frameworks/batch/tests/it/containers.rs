@@ -1,9 +1,11 @@
 //! Container jobs: from submit files to the tasks sent to agents, and the handling of images that
 //! are being pulled or are unavailable.
 
-use crate::common::{ClusterQueue, QueueDriver, TestQueue, key, update};
+use crate::common::{
+    ClusterQueue, QueueDriver, TestQueue, expand_as, key, submit_directory, update,
+};
 use allotment_batch::core::{JobAction, QueueInput, QueueReply};
-use allotment_batch::submit::{self, LocalSubmitEnvironment, Submission, SubmitFileError};
+use allotment_batch::submit::{Submission, SubmitFileError};
 use allotment_framework_sdk::api::{ContainerInfo, Reason, TaskState};
 use allotment_framework_sdk::{Command, LaunchStep, Task, Update};
 use allotment_proto::allot::{ClusterSubmission, JobSpec, SubmitJobsRequest};
@@ -14,8 +16,7 @@ use allotment_test_cluster::ContainerEvent;
 const AGENT: &str = "cpus:4; mem:4096; disk:4096; ports:[31000-31002]";
 
 fn expand(text: &str) -> Result<Submission, SubmitFileError> {
-    let machine = LocalSubmitEnvironment::new("/tmp".into(), jiff::Timestamp::UNIX_EPOCH);
-    submit::expand(text, "job.sub", "u", 7, &machine)
+    expand_as("u", 7, text)
 }
 
 fn submitted(text: &str) -> ClusterQueue {
@@ -161,8 +162,9 @@ fn without_transfer_the_host_directory_is_mounted() {
     ));
     assert_eq!(command, words(&["/bin/cat"]));
     let directory = &container.volumes.last().unwrap();
-    assert_eq!(volume(directory), ("/tmp", "/tmp".to_owned()));
-    assert_eq!(container.docker.unwrap().parameters[0].value, "/tmp");
+    let expected = submit_directory();
+    assert_eq!(volume(directory), (expected.as_str(), expected.clone()));
+    assert_eq!(container.docker.unwrap().parameters[0].value, expected);
 }
 
 #[test]

@@ -8,9 +8,10 @@ mod usage_limits;
 
 use std::time::Duration;
 
-use crate::common::{ClusterQueue, QueueDriver, TestQueue, exited, key, update};
+use crate::common::{
+    ClusterQueue, QueueDriver, TestQueue, exited, expand_as, key, submit_directory, update,
+};
 use allotment_batch::core::{JobAction, QueueInput, QueueReply};
-use allotment_batch::submit::{self, LocalSubmitEnvironment};
 use allotment_framework_sdk::Update;
 use allotment_framework_sdk::api::{Reason, TaskState};
 use allotment_proto::allot::{JobSelection, JobSpec, TaskExit};
@@ -23,9 +24,8 @@ fn submitted(queue: &mut TestQueue<impl QueueDriver>, lines: &str) {
 }
 
 fn submit_as(queue: &mut TestQueue<impl QueueDriver>, owner: &str, lines: &str) -> Vec<QueueReply> {
-    let machine = LocalSubmitEnvironment::new("/tmp".into(), jiff::Timestamp::UNIX_EPOCH);
     let text = format!("executable = /bin/true\n{lines}\n");
-    let submission = submit::expand(&text, "job.sub", owner, 1, &machine).unwrap();
+    let submission = expand_as(owner, 1, &text).unwrap();
     let mut clusters = submission.clusters;
     for cluster in &mut clusters {
         cluster.cluster = None;
@@ -359,7 +359,7 @@ fn output_remaps_are_applied() {
         ["result.txt", "logs/a", "logs2"].map(|name| allotment_batch::core::TransferFile {
             name: name.to_owned(),
             size: None,
-            to: format!("/tmp/{name}"),
+            to: format!("{}/{name}", submit_directory()),
             append: false,
             standard: false,
             mode: None,
@@ -367,7 +367,7 @@ fn output_remaps_are_applied() {
     wanted.remap(&mut files);
     assert_eq!(
         files.map(|file| file.to),
-        ["/tmp/r.0", "/tmp/old/a", "/tmp/logs2"]
+        ["/r.0", "/old/a", "/logs2"].map(|name| submit_directory() + name)
     );
 }
 
@@ -517,7 +517,7 @@ fn arithmetic_and_machine_macros_expand_in_output_names() {
     let task = queue.offer("cpus:1;mem:1000").remove(0);
     assert_eq!(
         queue.update(exited(&task.id, 0)).transfers()[0].files[0].to,
-        "/tmp/o.1.8.1"
+        submit_directory() + "/o.1.8.1"
     );
 }
 

@@ -1,11 +1,12 @@
 //! Errors in submit files, and robustness of the parser against arbitrary text.
 
-use allotment_batch::submit::{self, LocalSubmitEnvironment, Submission, SubmitFileError};
+use allotment_batch::submit::{self, Submission, SubmitFileError};
 use proptest::prelude::*;
 
+use crate::common::{expand_as, submit_directory};
+
 fn expand(text: &str) -> Result<Submission, SubmitFileError> {
-    let machine = LocalSubmitEnvironment::new("/tmp".into(), jiff::Timestamp::UNIX_EPOCH);
-    submit::expand(text, "job.sub", "u", 7, &machine)
+    expand_as("u", 7, text)
 }
 
 #[track_caller]
@@ -148,11 +149,11 @@ fn all_errors_are_reported_together_with_their_lines() {
     lines.extend(error.more.iter().map(|error| error.line));
     assert_eq!(lines, [1, 2, 3, 4, 5, 6, 6], "{error}");
     assert_eq!(error.to_string().lines().count(), 7);
-    assert!(
-        error
-            .to_string()
-            .contains("line 4: `output`: directory /tmp/nodir not found")
+    let missing = format!(
+        "line 4: `output`: directory {}/nodir not found",
+        submit_directory()
     );
+    assert!(error.to_string().contains(&missing), "{error}");
 }
 
 #[test]
@@ -275,7 +276,7 @@ fn ten_thousand_equal_jobs_are_one_run() {
     assert_eq!(submission.clusters[0].procs.len(), 100);
     let changes = submission.clusters[0].procs[1].changes.clone().unwrap();
     assert_eq!(changes.executable, None);
-    assert_eq!(changes.output.unwrap(), "/tmp/o.1");
+    assert_eq!(changes.output.unwrap(), submit_directory() + "/o.1");
 }
 
 #[test]

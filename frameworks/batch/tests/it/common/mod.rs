@@ -11,6 +11,7 @@ use allotment_batch::core::{
     QueueRecord, QueueReply, QueueSettings, StoredQueue,
 };
 use allotment_batch::store::QueueStore;
+use allotment_batch::submit::{self, LocalSubmitEnvironment, Submission, SubmitFileError};
 use allotment_framework_sdk::api::{Reason, Source, TaskState};
 use allotment_framework_sdk::{Call, Offer, Task, Update};
 use allotment_proto::allot::{
@@ -21,6 +22,25 @@ use allotment_types::{AgentId, FrameworkId, OfferId, Role, TaskId, Timestamp};
 use bytes::Bytes;
 
 pub(crate) use self::in_cluster::ClusterQueue;
+
+/// An empty directory that lasts as long as this test. A submission examines the files that it names.
+pub(crate) fn submit_directory() -> String {
+    thread_local! {
+        static DIRECTORY: tempfile::TempDir = tempfile::tempdir().unwrap();
+    }
+    DIRECTORY.with(|it| it.path().display().to_string())
+}
+
+/// Expands a submit file in [`submit_directory`].
+pub(crate) fn expand_as(
+    owner: &str,
+    cluster: u32,
+    text: &str,
+) -> Result<Submission, SubmitFileError> {
+    let machine =
+        LocalSubmitEnvironment::new(submit_directory().into(), jiff::Timestamp::UNIX_EPOCH);
+    submit::expand(text, "job.sub", owner, cluster, &machine)
+}
 
 pub(crate) fn settings() -> QueueSettings {
     QueueSettings {

@@ -7,7 +7,9 @@ use allotment_framework_sdk::{Call, Update};
 use allotment_types::TaskId;
 
 use super::submitted;
-use crate::common::{ClusterQueue, QueueDriver, TestQueue, exited, files, key, settings, update};
+use crate::common::{
+    ClusterQueue, QueueDriver, TestQueue, exited, files, key, settings, submit_directory, update,
+};
 
 const ROOM: &str = "cpus:1; mem:128";
 
@@ -75,7 +77,8 @@ fn a_job_starts_in_its_initial_directory_where_files_are_shared() {
             })
             .remove(0);
         let case = format!("{own:?} {host} {other:?} {runs_as_queue} {lines}");
-        assert_eq!(task.env["_CONDOR_JOB_IWD"] == "/tmp", expected, "{case}");
+        let is_in_place = task.env["_CONDOR_JOB_IWD"] == submit_directory();
+        assert_eq!(is_in_place, expected, "{case}");
         queue.exit(&task.id, 0);
         assert_eq!(queue.transfers().is_empty(), expected, "{case}");
     }
@@ -105,7 +108,8 @@ fn a_run_that_cannot_open_its_files_is_held() {
     });
     let view = queue.core.show(key(1, 0)).unwrap();
     assert_eq!((view.hold_code, view.hold_subcode), (Some(7), Some(13)));
-    assert!(view.reason().contains("/tmp/o on here"), "{view:?}");
+    let place = submit_directory() + "/o on here";
+    assert!(view.reason().contains(&place), "{view:?}");
 }
 
 #[test]
