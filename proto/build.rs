@@ -1,5 +1,8 @@
 //! Compiles the .proto files without a system `protoc`.
 
+#[path = "shared/generate.rs"]
+mod generate;
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
         "mesos/v1/mesos.proto",
@@ -27,6 +30,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "allot/v1/sandbox.proto",
         "allot/v1/containers.proto",
         "allot/v1/images.proto",
+        "allot/v1/job_options.proto",
         "allot/v1/batch.proto",
         "allot/v1/store.proto",
         "allot/v1/operator.proto",
@@ -42,7 +46,29 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for file in files {
         println!("cargo::rerun-if-changed=proto/{file}");
     }
-    let descriptors = protox::compile(files, ["proto"])?;
+    let mut all = protox::compile(files, ["proto"])?;
+    let released = generate::released(&all)?;
+    embed(&released)?;
+    // The queue generates its own client and server, which translate for older peers.
+    for file in &mut all.file {
+        file.service.retain(|service| service.name() != "Batch");
+    }
+    let modules = [
+        ("allot.v1", "crate::allot"),
+        ("allot.v2", "crate::generated::allot::v2"),
+        ("mesos.v1", "crate::mesos"),
+    ];
+    generate::internal(all, &released, &modules, builder(), with_type_names())?;
+    Ok(non_exhaustive(builder()).compile_fds_with_config(released, with_type_names())?)
+}
+
+fn with_type_names() -> prost_build::Config {
+    let mut config = prost_build::Config::new();
+    config.enable_type_names();
+    config
+}
+
+fn builder() -> tonic_prost_build::Builder {
     // Views that the command line prints as JSON and YAML.
     let printed = [
         "AccountView",
@@ -146,7 +172,16 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         config =
             config.message_attribute(format!("allot.v1.{message}"), "#[derive(serde::Serialize)]");
     }
-    // Types that are newer than 0.1.0 may gain fields and variants.
+    // The spec is for programs that request it. Users see the fields derived from it.
+    config
+        .boxed(".allot.v1.JobView.spec")
+        .boxed(".allot.v1.JobSpec.options")
+        .field_attribute("allot.v1.JobView.spec", "#[serde(skip)]")
+        .field_attribute("allot.v1.CallerView.signing_key", "#[serde(skip)]")
+}
+
+/// Public types that are newer than 0.1.0 may gain fields and variants.
+fn non_exhaustive(mut config: tonic_prost_build::Builder) -> tonic_prost_build::Builder {
     for name in [
         "ImportVolumeRequest",
         "ListVolumesRequest",
@@ -178,17 +213,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // With the leading dot, the path also covers nested types.
         config = config.type_attribute(format!(".allot.v1.{name}"), "#[non_exhaustive]");
     }
-    config = config.type_attribute(".allot.v2", "#[non_exhaustive]");
-    // The spec is for programs that request it. Users see the fields derived from it.
-    config = config
-        .boxed(".allot.v1.JobView.spec")
-        .field_attribute("allot.v1.JobView.spec", "#[serde(skip)]")
-        .field_attribute("allot.v1.CallerView.signing_key", "#[serde(skip)]");
-    let mut named = prost_build::Config::new();
-    named.enable_type_names();
-    embed(&descriptors)?;
-    config.compile_fds_with_config(descriptors, named)?;
-    Ok(())
+    config.type_attribute(".allot.v2", "#[non_exhaustive]")
 }
 
 /// Writes the descriptors, without their comments, for reflection in the `json` module.

@@ -1,5 +1,8 @@
 //! Compiles the .proto files without a system `protoc`.
 
+#[path = "../shared/generate.rs"]
+mod generate;
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = ["allot/v1/routes.proto", "allot/v1/ingress.proto"];
     for file in files {
@@ -24,6 +27,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         config =
             config.message_attribute(format!("allot.v1.{message}"), "#[derive(serde::Serialize)]");
     }
-    config.compile_fds(protox::compile(files, ["proto"])?)?;
-    Ok(())
+    let all = protox::compile(files, ["proto"])?;
+    let released = generate::released(&all)?;
+    let modules = [("allot.v1", "crate::wire")];
+    generate::internal(all, &released, &modules, config.clone(), Default::default())?;
+    Ok(config.compile_fds(released)?)
 }
