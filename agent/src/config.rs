@@ -17,8 +17,8 @@ use allotment_proto::attributes::Attributes;
 use allotment_security::Credentials;
 use allotment_types::FaultDomain;
 
-use super::core::logs::LogSizeError;
-use super::core::{ExecutorSettings, Oversubscription};
+use crate::internal::core::logs::LogSizeError;
+use crate::internal::core::{ExecutorSettings, Oversubscription};
 pub use declared::{DeclaredResources, DiskRootError, UnusableDiskError};
 pub use lifecycle::{AgentLifecycle, RelayMode};
 pub use log_destination::{LogDestination, LogDestinationError};
@@ -102,7 +102,7 @@ pub struct AgentConfig {
     /// `Auto`.
     pub relay: Option<RelayMode>,
     /// The size in bytes at which a task's stdout or stderr is rotated to `stdout.1`; `None`:
-    /// unlimited, as in Mesos by default. Tasks can override it ([`super::core::logs`]).
+    /// unlimited, as in Mesos by default. Tasks can override it ([`crate::internal::core::logs`]).
     pub log_size_max: Option<u64>,
     /// How many rotated files are kept for each stream.
     pub log_files_max: u32,
@@ -257,14 +257,14 @@ impl AgentConfig {
     pub const ISOLATION_ATTRIBUTE: &'static str = "isolation";
 
     /// The attribute that describes the host's processor, distribution and software.
-    pub const PLATFORM_ATTRIBUTE: &'static str = "allot.platform";
+    pub const PLATFORM_ATTRIBUTE: &'static str = allotment_proto::internal::platform::ATTRIBUTE;
 
     /// Parses a log size limit such as `10MB` (units are powers of 1024, as in Mesos).
     ///
     /// # Errors
     /// The reason why the text is invalid.
     pub fn log_size(text: &str) -> Result<u64, LogSizeError> {
-        super::core::logs::parse_size(text)?.ok_or(LogSizeError::Unlimited)
+        crate::internal::core::logs::parse_size(text)?.ok_or(LogSizeError::Unlimited)
     }
 }
 

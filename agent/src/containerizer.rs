@@ -1,7 +1,7 @@
 //! The entry points of the containerizer's processes. The crate `allotment-containerizer` has the
 //! implementation.
 //!
-//! [`crate::core`] decides which containers to start and kill, and when.
+//! [`crate::internal::core`] decides which containers to start and kill, and when.
 
 #[cfg(feature = "benchmarks")]
 pub use allotment_containerizer::CgroupTrial;

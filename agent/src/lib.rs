@@ -9,19 +9,28 @@
 //! - [`edge`]: sockets, disk and clock around the core; [`start`] and [`RunningAgent`].
 
 mod allocation;
+#[cfg_attr(clippy, deprecated = "only for released programs; use `internal`")]
 mod compat;
 pub mod config;
 pub mod containerizer;
-pub mod core;
 pub mod edge;
 mod offered;
 mod validation;
+
+/// The product's own code. It is not offered, and may change in any release.
+#[doc(hidden)]
+#[path = "."]
+pub mod internal {
+    pub mod core;
+}
 
 pub use allotment_containerizer::{ProvisionSettings, VolumePluginPaths};
 pub use allotment_ingress::proxy_main as ingress_main;
 pub use allotment_network::set_whole_table_max;
 pub use allotment_network::{Subnet, firewall_advice, standby_main};
 pub use allotment_proto::attributes::{self, Attributes};
+#[cfg_attr(clippy, expect(deprecated, reason = "the released paths"))]
+pub use compat::paths::core;
 pub use config::{
     AgentConfig, AgentConfigError, AgentLifecycle, AgentOptions, DeclaredResources, DiskRootError,
     FetcherSettings, Isolation, Isolator, IsolatorSettings, LauncherCommand, LinuxCapabilities,

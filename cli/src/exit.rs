@@ -14,7 +14,7 @@
 
 use std::process::ExitCode;
 
-use allotment_batch::client;
+use allotment_batch::internal::client;
 use allotment_client::enroll::EnrollmentError;
 pub(crate) use allotment_operator::failure::{CliError, is_closed_pipe, usage};
 

@@ -5,8 +5,8 @@ mod enable;
 use std::process::ExitCode;
 
 use allotment_operator::ingress::{configure, read_log, require};
+use allotment_routes::internal::wire::{AccessLogRequest, IngressView};
 use allotment_routes::route::parse_host;
-use allotment_routes::wire::{AccessLogRequest, IngressView};
 
 use crate::context::CliContext;
 use crate::exit::CliError;

@@ -19,9 +19,10 @@ mod submit;
 
 use std::process::ExitCode;
 
-use allotment_batch::client::parse;
-use allotment_batch::protocol::Relocation;
-use allotment_proto::allot::{EditJobsRequest, JobActionRequest, JobId, JobSelection};
+use allotment_batch::internal::client::QueueCalls as _;
+use allotment_batch::internal::client::parse;
+use allotment_batch::internal::protocol::Relocation;
+use allotment_proto::internal::allot::{EditJobsRequest, JobActionRequest, JobId, JobSelection};
 use serde_json::json;
 
 use crate::context::CliContext;
@@ -229,16 +230,16 @@ async fn change(
         reason: act.reason,
         ..JobActionRequest::default()
     };
-    let mut batch = connect(ctx).await?;
+    let batch = connect(ctx).await?;
     let (answer, done, otherwise) = match change {
-        JobStateChange::Remove => (batch.client.remove_jobs(request).await, "removed", ""),
+        JobStateChange::Remove => (batch.queue().remove_jobs(request).await, "removed", ""),
         JobStateChange::Hold => (
-            batch.client.hold_jobs(request).await,
+            batch.queue().hold_jobs(request).await,
             "held",
             "were already held",
         ),
         JobStateChange::Release => (
-            batch.client.release_jobs(request).await,
+            batch.queue().release_jobs(request).await,
             "released",
             "were not held",
         ),
@@ -261,13 +262,14 @@ async fn edit(ctx: &CliContext, words: Vec<String>) -> anyhow::Result<ExitCode> 
             "specify the jobs and the settings to change: allot job edit 12.3 request_memory=2G";
         return Err(CliError::Usage(text.to_owned()).into());
     }
-    let changes = allotment_batch::submit::edit::changes(settings.iter().map(String::as_str));
+    let changes =
+        allotment_batch::internal::submit::edit::changes(settings.iter().map(String::as_str));
     let request = EditJobsRequest {
         selection: selection(&jobs)?,
         changes: changes.map_err(|error| CliError::Usage(error.to_string()))?,
     };
-    let mut batch = connect(ctx).await?;
-    let answer = batch.client.edit_jobs(request).await;
+    let batch = connect(ctx).await?;
+    let answer = batch.queue().edit_jobs(request).await;
     let answer = answer.map_err(|s| batch.call_error(&s))?.into_inner();
     let mut line = format!("{} job(s) changed", answer.changed);
     if answer.unchanged > 0 {
@@ -289,10 +291,10 @@ async fn relocate(
             clusters,
             jobs: Vec::new(),
         },
-        changes: relocation.to_changes(),
+        changes: allotment_batch::internal::protocol::relocation_changes(relocation),
     };
-    let mut batch = connect(ctx).await?;
-    let answer = batch.client.edit_jobs(request).await;
+    let batch = connect(ctx).await?;
+    let answer = batch.queue().edit_jobs(request).await;
     let changed = answer.map_err(|s| batch.call_error(&s))?.get_ref().changed;
     let result = json!({ "relocated": changed });
     output::one(

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use allotment_agent::{Attributes, DeclaredResources};
 use allotment_backup::OldAgents;
-use allotment_batch::core::sharing::FILE_SYSTEM_DOMAIN;
+use allotment_batch::internal::core::sharing::FILE_SYSTEM_DOMAIN;
 use allotment_operator::ClusterClient;
 use allotment_operator::failure::left_out;
 use allotment_operator::host::create_directory;
 use allotment_operator::ingress;
+use allotment_routes::internal::wire::IngressGroup;
 use allotment_routes::route::DEFAULT_GROUP;
-use allotment_routes::wire::IngressGroup;
 use allotment_types::{FaultDomain, Resources};
 use anyhow::Context as _;
 

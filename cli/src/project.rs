@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use allotment_batch::project::SnapshotView;
+use allotment_batch::internal::project::SnapshotView;
 use allotment_projects::format_size;
 use allotment_projects::omission::OmissionCause;
 use anyhow::Context as _;

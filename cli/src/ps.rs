@@ -210,7 +210,7 @@ async fn resolve(ctx: &CliContext, subject: &[String]) -> anyhow::Result<(WorkKi
         (None, Some(("kubernetes", id))) => (Some(WorkKind::Pod), id),
         _ => (kind, name),
     };
-    let is_job_id = allotment_batch::client::parse(name).is_ok();
+    let is_job_id = allotment_batch::internal::client::parse(name).is_ok();
     let selected = match kind {
         None | Some(WorkKind::Job) if is_job_id => Some((WorkKind::Job, name.to_owned())),
         None | Some(WorkKind::Job | WorkKind::Pod | WorkKind::Run | WorkKind::Framework) => {

@@ -8,7 +8,7 @@ pub(crate) mod schedules;
 
 use std::io::IsTerminal as _;
 
-use allotment_batch::client::{self, BatchConnection, CommandOutput, Connect};
+use allotment_batch::internal::client::{self, BatchConnection, CommandOutput, Connect};
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 

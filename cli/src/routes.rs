@@ -1,7 +1,7 @@
 //! The tables of the ingress, which `allot ingress` and `allot network` share.
 
 pub(crate) use allotment_operator::ingress::problems;
-use allotment_routes::wire::{CertificateView, IngressNodeView, RouteView};
+use allotment_routes::internal::wire::{CertificateView, IngressNodeView, RouteView};
 use allotment_types::Timestamp;
 
 use crate::output::{CellTone, TableCell, TableRow};

@@ -6,7 +6,7 @@
 
 use std::process::ExitCode;
 
-use allotment_batch::client::fetch;
+use allotment_batch::internal::client::fetch;
 use allotment_operator::why::{why_app, why_job};
 use allotment_proto::allot::{JobId, JobSelection, WhyRequest, WhyResponse};
 
@@ -191,7 +191,7 @@ async fn ask_master(ctx: &CliContext, subject: &str, kind: Option<String>) -> an
 
 /// `12` is a cluster of jobs and `12.3` one job, as in HTCondor. Slurm calls it `12_3`.
 fn job(subject: &str) -> Option<(u32, Option<u32>)> {
-    allotment_batch::client::parse(subject).ok()
+    allotment_batch::internal::client::parse(subject).ok()
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use crate::queue::project::ProjectFlags;
 #[derive(Debug, clap::Args)]
 pub(crate) struct WorkloadFlags {
     /// Request this many GPUs, or a fraction of one such as 0.25 [default: none]
-    #[arg(long, value_name = "N", value_parser = allotment_batch::submit::values::gpus, allow_negative_numbers = true)]
+    #[arg(long, value_name = "N", value_parser = allotment_batch::internal::submit::values::gpus, allow_negative_numbers = true)]
     pub(crate) gpus: Option<Fixed>,
 
     /// Kill the command after this time, such as 90s, 20m or 2h [default: the role's longest run

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use allotment_proto::single_user;
-use allotment_proto::{allot, features, mesos, session};
+use allotment_proto::{allot, mesos, session};
 use allotment_types::{
     AgentId, ExecutorId, FrameworkId, OfferId, Resources, Role, TaskId, Timestamp,
 };
@@ -182,13 +182,14 @@ impl Offer {
             .is_none_or(|agent_user| single_user::accepts(agent_user, host_user))
     }
 
-    /// Whether the agent and the master support a task option; see [`features`] for the names.
+    /// Whether the agent and the master support a task option; see [`allotment_proto::features`]
+    /// for the names.
     pub fn has_feature(&self, feature: &str) -> bool {
-        self.attributes.iter().any(|attribute| {
-            attribute.name == features::ATTRIBUTE
-                && matches!(&attribute.value, AttributeValue::Text(words)
-                    if words.split(' ').any(|supported| supported == feature))
-        })
+        let texts = self.attributes.iter().filter_map(|it| match &it.value {
+            AttributeValue::Text(text) => Some((it.name.as_str(), text.as_str())),
+            _ => None,
+        });
+        allotment_proto::internal::features::is_offered(feature, texts)
     }
 
     /// The call that launches `tasks` on this offer and declines the rest for Mesos' default of 5

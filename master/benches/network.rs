@@ -13,13 +13,14 @@ use std::time::{Duration, Instant};
 
 use allotment_allocator::{AllocatorSettings, Drf};
 use allotment_master::MasterConfig;
-use allotment_master::core::registry::MasterRegistry;
-use allotment_master::core::{
+use allotment_master::internal::core::registry::MasterRegistry;
+use allotment_master::internal::core::{
     ConnId, CoreConfig, DetectionConfig, MasterCore, MasterEffect, MasterInput,
 };
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message;
-use allotment_proto::{allot, convert, details, json, mesos};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message;
+use allotment_proto::{convert, details, json, mesos};
 use allotment_types::Timestamp;
 use anyhow::ensure;
 use serde_json::json;

@@ -12,12 +12,19 @@
 //! different one; see [`start_with`] and `docs/allocator-modules.md`.
 
 pub mod access;
+#[cfg_attr(clippy, deprecated = "only for released programs; use `internal`")]
 mod compat;
 pub mod config;
-pub mod core;
 pub mod edge;
 pub mod rate_limits;
-pub mod replica;
+
+/// The product's own code. It is not offered, and may change in any release.
+#[doc(hidden)]
+#[path = "."]
+pub mod internal {
+    pub mod core;
+    pub mod replica;
+}
 
 /// The former name of [`HttpVisitor`].
 pub use self::HttpVisitor as Visitor;
@@ -34,11 +41,13 @@ pub use self::RunningMaster as Running;
 /// The former name of [`WebUiMount`].
 pub use self::WebUiMount as Mount;
 pub use allotment_allocator::modules;
+#[cfg_attr(clippy, expect(deprecated, reason = "the released paths"))]
+pub use compat::paths::{core, replica};
 pub use config::{FailureDetection, MasterConfig, MasterConfigError};
-pub use core::NetworkConfig;
 pub use edge::{
     HttpVisitor, JoinError, MasterDisk, MasterRunError, MasterStartError, RegistryError,
     RunningMaster, WebUiMount, restore, start, start_with, start_with_page,
 };
+pub use internal::core::NetworkConfig;
 pub use ipnet::{IpNet, Ipv4Net};
 pub use rate_limits::RateLimits;

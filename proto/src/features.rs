@@ -3,6 +3,12 @@
 //! The agent reports its features to the master, and the master turns them into an attribute of its
 //! offers. An attribute of the agent itself would also pass a master that drops the option.
 
+#[cfg_attr(clippy, expect(deprecated, reason = "the released paths"))]
+pub use crate::compat::features::{
+    GPU_SHARES_BETWEEN_TEAMS_NUMBER, GPU_SHARES_NUMBER, GROUP_CONTROL_NUMBER, JOB_NODE_NUMBER,
+};
+use crate::internal::allot::AgentFeature;
+use crate::internal::features::name;
 use crate::mesos::agent_info::Feature;
 use crate::mesos::{self, AgentInfo, Attribute};
 
@@ -16,22 +22,10 @@ pub const GROUPS: &str = "groups";
 pub const WRAPPER: &str = "wrapper";
 /// The feature name for fractions of a GPU.
 pub const GPU_SHARES: &str = "gpu-shares";
-/// The number of [`GPU_SHARES`] in `AgentInfo.features`. [`Feature`] is released, so it has no name
-/// for it.
-pub const GPU_SHARES_NUMBER: i32 = 5;
-/// The number with which an agent lets several teams share one GPU. Offers do not list it.
-pub const GPU_SHARES_BETWEEN_TEAMS_NUMBER: i32 = 6;
-
 /// The feature name for the wrapper `job-node`, which runs the jobs of Slurm's commands.
 pub const JOB_NODE: &str = "job-node";
-/// The number of [`JOB_NODE`] in `AgentInfo.features`.
-pub const JOB_NODE_NUMBER: i32 = 7;
-
 /// The feature name for `allot/v1/group_control.proto` and the labels of [`crate::groups`].
 pub const GROUP_CONTROL: &str = "group-control";
-
-/// The number of [`GROUP_CONTROL`] in `AgentInfo.features`.
-pub const GROUP_CONTROL_NUMBER: i32 = 8;
 
 /// The attribute for the offers of `agent`, or `None` if it has no known feature.
 pub fn attribute(agent: &AgentInfo) -> Option<Attribute> {
@@ -41,15 +35,13 @@ pub fn attribute(agent: &AgentInfo) -> Option<Attribute> {
         Feature::Groups => Some(GROUPS),
         Feature::Wrapper => Some(WRAPPER),
     });
-    let numbered = [
-        (GPU_SHARES_NUMBER, GPU_SHARES),
-        (JOB_NODE_NUMBER, JOB_NODE),
-        (GROUP_CONTROL_NUMBER, GROUP_CONTROL),
-    ]
-    .into_iter();
-    let numbered = numbered.filter(|(number, _)| agent.features.contains(number));
-    let words = words.chain(numbered.map(|(_, word)| word));
-    let value = words.collect::<Vec<_>>().join(" ");
+    // Their order does not depend on the agent's, because users may match the text.
+    let newer =
+        (i32::from(AgentFeature::GpuShares)..).map_while(|it| AgentFeature::try_from(it).ok());
+    let newer = newer
+        .filter(|it| agent.features.contains(&i32::from(*it)))
+        .filter_map(name);
+    let value = words.chain(newer).collect::<Vec<_>>().join(" ");
     (!value.is_empty()).then(|| Attribute {
         name: ATTRIBUTE.to_owned(),
         r#type: mesos::value::Type::Text.into(),
@@ -63,6 +55,13 @@ mod tests {
     use super::*;
 
     #[test]
+    #[allow(deprecated, reason = "these are the released items")]
+    fn the_released_numbers_are_unchanged() {
+        assert_eq!([GPU_SHARES_NUMBER, GPU_SHARES_BETWEEN_TEAMS_NUMBER], [5, 6]);
+        assert_eq!([JOB_NODE_NUMBER, GROUP_CONTROL_NUMBER], [7, 8]);
+    }
+
+    #[test]
     fn only_known_features_are_offered() {
         let offered = |features| {
             let agent = AgentInfo {
@@ -74,5 +73,9 @@ mod tests {
         assert_eq!(offered(vec![]), None);
         assert_eq!(offered(vec![77]), None);
         assert_eq!(offered(vec![77, 1]).as_deref(), Some(STARTUP));
+        assert_eq!(
+            offered((1..=10).rev().collect()).as_deref(),
+            Some("wrapper groups startup gpu-shares job-node group-control projects user-caches")
+        );
     }
 }

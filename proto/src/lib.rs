@@ -61,12 +61,16 @@ mod generated {
 }
 
 pub mod attributes;
+#[cfg_attr(clippy, deprecated = "only for released programs; use `internal`")]
+mod compat;
 pub mod convert;
 pub mod details;
 pub mod features;
 pub mod gpus;
 pub mod groups;
 mod host_user;
+#[doc(hidden)]
+pub mod internal;
 pub mod json;
 pub mod limits;
 pub mod network;

@@ -7,9 +7,10 @@ use std::net::Ipv4Addr;
 use prost::Message as _;
 
 use crate::MESSAGE_LEN_MAX;
-use crate::allot::{
-    NetworkEndpoint, NetworkInterest, NetworkUpdate, agent_message, master_message,
-};
+use crate::allot::NetworkEndpoint;
+#[cfg_attr(clippy, expect(deprecated, reason = "the released paths"))]
+pub use crate::compat::extended_messages::{ExtendedAgentMessage, ExtendedMasterMessage};
+use crate::internal::allot::{MasterMessage, NetworkUpdate, master_message};
 
 /// By default, clusters of up to this many agents send every endpoint to all of them.
 pub const WHOLE_TABLE_MAX: u32 = 500;
@@ -91,54 +92,7 @@ pub fn stable_hash(text: &str) -> u64 {
     })
 }
 
-/// An `AgentMessage` with the field that its released Rust type cannot get.
-#[derive(Clone, PartialEq, prost::Message)]
-#[non_exhaustive]
-pub struct ExtendedAgentMessage {
-    /// As in `AgentMessage`.
-    #[prost(
-        oneof = "agent_message::Message",
-        tags = "1, 2, 3, 4, 5, 6, 40, 50, 60, 70, 71, 72"
-    )]
-    pub message: Option<agent_message::Message>,
-    /// Set instead of `message`.
-    #[prost(message, optional, tag = "73")]
-    pub interest: Option<NetworkInterest>,
-}
-
-impl From<crate::allot::AgentMessage> for ExtendedAgentMessage {
-    fn from(released: crate::allot::AgentMessage) -> Self {
-        Self {
-            message: released.message,
-            interest: None,
-        }
-    }
-}
-
-impl From<NetworkInterest> for ExtendedAgentMessage {
-    fn from(interest: NetworkInterest) -> Self {
-        Self {
-            message: None,
-            interest: Some(interest),
-        }
-    }
-}
-
-/// A `MasterMessage` with the field that its released Rust type cannot get.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct ExtendedMasterMessage {
-    #[prost(
-        oneof = "master_message::Message",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 40, 70"
-    )]
-    message: Option<master_message::Message>,
-    #[prost(uint64, optional, tag = "20")]
-    term: Option<u64>,
-    #[prost(bytes = "vec", tag = "73")]
-    compressed_update: Vec<u8>,
-}
-
-impl ExtendedMasterMessage {
+impl MasterMessage {
     /// An update for agents that have sent a `NetworkInterest`.
     pub fn compressed(update: &NetworkUpdate) -> std::io::Result<Self> {
         let mut encoder = flate2::write::DeflateEncoder::new(Vec::new(), Default::default());
@@ -150,56 +104,29 @@ impl ExtendedMasterMessage {
         };
         Ok(Self {
             message: Some(master_message::Message::Network(header)),
-            term: None,
-            compressed_update: encoder.finish()?,
+            compressed_network: Some(encoder.finish()?.into()),
+            ..Self::default()
         })
     }
 
     /// The message, with its update decompressed.
-    pub fn expand(mut self) -> std::io::Result<crate::allot::MasterMessage> {
-        if let Some(master_message::Message::Network(update)) = &mut self.message
-            && !self.compressed_update.is_empty()
+    pub fn expand(mut self) -> std::io::Result<Self> {
+        if let Some(compressed) = self.compressed_network.take().filter(|it| !it.is_empty())
+            && let Some(master_message::Message::Network(update)) = &mut self.message
         {
-            let (decoder, mut bytes) = (
-                flate2::read::DeflateDecoder::new(&*self.compressed_update),
-                Vec::new(),
-            );
-            decoder
+            let mut bytes = Vec::new();
+            flate2::read::DeflateDecoder::new(&*compressed)
                 .take(MESSAGE_LEN_MAX as u64)
                 .read_to_end(&mut bytes)?;
             update.merge(&*bytes)?;
         }
-        Ok(crate::allot::MasterMessage {
-            message: self.message,
-            term: self.term,
-        })
+        Ok(self)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use prost::encoding::{WireType, encode_key};
-
     use super::*;
-    use crate::allot::{AgentMessage, MasterMessage};
-
-    #[test]
-    fn the_extended_messages_have_every_released_field() {
-        for tag in 1..200 {
-            let mut bytes = Vec::new();
-            encode_key(tag, WireType::LengthDelimited, &mut bytes);
-            bytes.push(0);
-            assert_eq!(
-                ExtendedAgentMessage::decode(&*bytes).unwrap().message,
-                AgentMessage::decode(&*bytes).unwrap().message
-            );
-            let extended = ExtendedMasterMessage::decode(&*bytes).ok();
-            assert_eq!(
-                extended.map(|it| it.expand().unwrap()),
-                MasterMessage::decode(&*bytes).ok()
-            );
-        }
-    }
 
     #[test]
     fn a_compressed_update_arrives_whole() {
@@ -209,14 +136,9 @@ mod tests {
             removed_services: Vec::from_iter((0..500).map(|n| format!("app{n}.services.allot"))),
             ..NetworkUpdate::default()
         };
-        let sent = ExtendedMasterMessage::compressed(&update)
-            .unwrap()
-            .encode_to_vec();
+        let sent = MasterMessage::compressed(&update).unwrap().encode_to_vec();
         assert!(sent.len() < update.encoded_len() / 5);
-        let received = ExtendedMasterMessage::decode(&*sent)
-            .unwrap()
-            .expand()
-            .unwrap();
+        let received = MasterMessage::decode(&*sent).unwrap().expand().unwrap();
         assert_eq!(
             received.message,
             Some(master_message::Message::Network(update))

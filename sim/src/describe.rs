@@ -1,7 +1,8 @@
 //! Short descriptions of messages, for the trace.
 
-use allotment_proto::allot::{agent_message, master_message};
-use allotment_proto::{allot, scheduler};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::{agent_message, master_message};
+use allotment_proto::scheduler;
 
 use super::network::streams::{DownstreamMessage, SimPeer, UpstreamMessage};
 
@@ -106,6 +107,7 @@ fn message(message: &allot::AgentMessage) -> String {
         Some(agent_message::Message::RevocableEstimate(_)) => "revocable estimate".to_owned(),
         Some(agent_message::Message::Host(_)) => "host report".to_owned(),
         Some(agent_message::Message::Network(_)) => "network report".to_owned(),
+        Some(agent_message::Message::NetworkInterest(_)) => "network interest".to_owned(),
         Some(agent_message::Message::NetworkApplied(applied)) => {
             format!("network revision {} applied", applied.revision)
         }

@@ -30,6 +30,7 @@
 pub mod clock;
 mod cpu_time;
 mod fetcher;
+#[cfg_attr(clippy, deprecated = "only for released programs; use `internal`")]
 mod former_names;
 mod init;
 mod isolation;

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-use allotment_routes::wire::AccessLogRequest;
+use allotment_routes::internal::wire::AccessLogRequest;
 
 use crate::lock;
 

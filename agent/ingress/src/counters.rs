@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use allotment_routes::LATENCY_BOUNDS;
-use allotment_routes::wire::RouteTraffic;
+use allotment_routes::internal::wire::RouteTraffic;
 
 use crate::lock;
 

@@ -21,6 +21,8 @@ mod backend;
 mod balance;
 mod body;
 mod clock;
+#[cfg_attr(clippy, deprecated = "only for released programs; use `internal`")]
+mod compat;
 mod connection;
 mod control;
 mod counters;
@@ -39,9 +41,16 @@ mod tls;
 
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+#[cfg_attr(clippy, expect(deprecated, reason = "the released paths"))]
+pub use compat::Proxy;
 pub use node::{IngressNode, IngressNodeSettings};
 pub use process::proxy_main;
-pub use proxy::Proxy;
+
+/// The product's own code. It is not offered, and may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::proxy::Proxy;
+}
 
 // No update leaves these values half-changed, so a panic of one request does not spread.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use allotment_network::Networks;
 use allotment_proto::allot::NetworkUpdate;
-use allotment_routes::wire::ingress_client::IngressClient;
-use allotment_routes::wire::proxy_command::Command;
-use allotment_routes::wire::proxy_event::Event;
-use allotment_routes::wire::{NodeReport, NodeUpdate, ProxyCommand, ProxyEvent};
+use allotment_routes::internal::wire::ingress_client::IngressClient;
+use allotment_routes::internal::wire::proxy_command::Command;
+use allotment_routes::internal::wire::proxy_event::Event;
+use allotment_routes::internal::wire::{NodeReport, NodeUpdate, ProxyCommand, ProxyEvent};
 use futures_util::future::BoxFuture;
 use prost::Message as _;
 use tokio::net::UnixStream;

@@ -10,9 +10,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use allotment_proto::allot::NetworkUpdate;
-use allotment_routes::wire::proxy_command::Command;
-use allotment_routes::wire::proxy_event::Event;
-use allotment_routes::wire::{NodeReport, NodeUpdate, ProxyCommand, ProxyEvent};
+use allotment_routes::internal::timeout_entry;
+use allotment_routes::internal::wire::proxy_command::Command;
+use allotment_routes::internal::wire::proxy_event::Event;
+use allotment_routes::internal::wire::{NodeReport, NodeUpdate, ProxyCommand, ProxyEvent};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::unistd::{Gid, Uid};
 use prost::Message as _;
@@ -175,7 +176,7 @@ impl AgentConnection {
                 if update.is_first {
                     self.reported = None;
                 }
-                proxy.apply(update).await;
+                proxy.apply(timeout_entry::incoming(update)).await;
                 self.report(proxy);
             }
         }

@@ -9,9 +9,11 @@ use std::sync::{Arc, RwLock, Weak};
 
 use allotment_network::{ChangedServices, ServiceEndpoints};
 use allotment_proto::allot::NetworkUpdate;
-use allotment_routes::wire::node_entry::Value;
-use allotment_routes::wire::node_report::LogReply;
-use allotment_routes::wire::{LogQuery, NodeReport, NodeSettings, NodeUpdate, PublishedRoutes};
+use allotment_routes::internal::wire::node_entry::Value;
+use allotment_routes::internal::wire::node_report::LogReply;
+use allotment_routes::internal::wire::{
+    LogQuery, NodeReport, NodeSettings, NodeUpdate, PublishedRoutes,
+};
 use allotment_security::Credentials;
 use allotment_security::credentials::Material;
 

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
+use allotment_routes::internal::table::RouteTable;
+use allotment_routes::internal::wire::{IngressSettings, PublishedRoutes, Route};
 use allotment_routes::settings::parse_network;
-use allotment_routes::table::RouteTable;
-use allotment_routes::wire::{IngressSettings, PublishedRoutes, Route};
 use allotment_security::Credentials;
 use ipnet::IpNet;
 

@@ -24,6 +24,7 @@ mod assignments;
 mod attach;
 mod cluster;
 mod cni;
+#[cfg_attr(clippy, deprecated = "only for released programs; use `internal`")]
 mod compat;
 mod detach;
 pub mod error;

@@ -13,10 +13,6 @@ use allotment_types::Timestamp;
 
 use super::exec::{ExecCommand, ExecCommandError};
 
-// These are the names of release 0.1.0.
-#[doc(hidden)]
-pub use self::{CheckKind as Which, CheckProbe as Probe, CheckProbeResult as Probed};
-
 /// The minimum pause between two probes. In Mesos an interval of 0 means "repeat immediately",
 /// which must not starve the agent's other work.
 const PAUSE_MIN: Duration = Duration::from_millis(10);

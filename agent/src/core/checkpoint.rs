@@ -21,10 +21,6 @@ use super::sandbox::{ContainerId, SandboxId, SandboxOwner};
 use super::task::{CustomExecutorTask, TaskHost};
 pub use error::CheckpointRecordError;
 
-// These are the names of release 0.1.0.
-#[doc(hidden)]
-pub use self::RecoveredContainer as Earlier;
-
 /// The state of an agent according to its records.
 #[derive(Debug, Default)]
 pub struct Checkpoint {

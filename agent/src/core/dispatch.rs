@@ -1,8 +1,8 @@
 //! Routes each input, with one `match` for each source: the edge, the master, executor calls, and
 //! commands for nested containers.
 
-use allotment_proto::allot;
 use allotment_proto::executor::{self, call};
+use allotment_proto::internal::allot;
 use allotment_types::Timestamp;
 
 use super::register::on_ping;

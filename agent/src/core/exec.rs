@@ -12,10 +12,6 @@ use super::sandbox::ContainerId;
 use super::task::{AgentTask, TaskHost};
 use super::{AgentCore, AgentTaskKey};
 
-// These are the names of release 0.1.0.
-#[doc(hidden)]
-pub use self::{AttachableTask as Attachable, ExecCommand as Command, ExecError as NoEntry};
-
 /// The most arguments and variables of one program.
 const ARGUMENTS_MAX: usize = 100_000;
 

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_containerizer::spec::gpus::{CUDA_DEVICES, VARIABLES, parse_gpu_numbers};
-use allotment_proto::features::{GPU_SHARES_BETWEEN_TEAMS_NUMBER, GPU_SHARES_NUMBER};
 use allotment_proto::gpus::shared_device;
+use allotment_proto::internal::allot::AgentFeature;
 use allotment_proto::mesos;
 use allotment_types::gpus::is_fraction;
 use allotment_types::{Fixed, ResourceName};
@@ -57,14 +57,14 @@ impl AgentCore {
         let between_teams = self
             .settings
             .shares_gpus_between_teams
-            .then_some(GPU_SHARES_BETWEEN_TEAMS_NUMBER);
+            .then_some(AgentFeature::GpuSharesBetweenTeams);
         let has_gpus = !self
             .settings
             .resources
             .scalar(&ResourceName::GPUS)
             .is_zero();
-        let all = std::iter::once(GPU_SHARES_NUMBER).chain(between_teams);
-        all.filter(|_| has_gpus).collect()
+        let all = std::iter::once(AgentFeature::GpuShares).chain(between_teams);
+        all.filter(|_| has_gpus).map(i32::from).collect()
     }
 
     /// Assigns each task that requests GPUs the lowest free numbers, and last those on which tasks have

@@ -11,10 +11,6 @@ use serde_json::json;
 use super::docker::{self, DockerOptionsError, Sysctl, Tmpfs};
 use super::network::{self, ContainerNetworkSpec, NetworkRequestError};
 
-// These are the names of release 0.1.0.
-#[doc(hidden)]
-pub use self::ContainerImageSpec as Image;
-
 /// Why the image or network of a container is rejected. The text follows "asks for".
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ImageRequestError {

@@ -4,8 +4,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 pub use allotment_containerizer::spec::{ContainerOutcome, OutOfMemory};
+use allotment_proto::internal::allot;
 use allotment_proto::mesos::task_status::Reason;
-use allotment_proto::{allot, executor, mesos};
+use allotment_proto::{executor, mesos};
 use allotment_types::{AgentId, FaultDomain, Fixed, Resources, Timestamp};
 
 use super::check::{CheckKind, CheckProbe, CheckProbeResult};
@@ -19,14 +20,6 @@ use super::nested::{NestedCommand, NestedCommandResult, NestedId, Nesting};
 use super::oversubscription::{CpuSample, Oversubscription};
 use super::sandbox::{ContainerId, SandboxId};
 use super::shared::SharedVolumeCommand;
-
-// These are the names of release 0.1.0.
-#[doc(hidden)]
-pub use self::{
-    AgentCoreSettings as Settings, AgentCounters as Counts, AgentEffect as Effect,
-    AgentInput as Input, AgentOverview as Overview, ContainerOutcome as Outcome,
-    is_externally_visible as tells, must_survive_power_loss as outlasts_power,
-};
 
 /// The settings of the core while an agent runs.
 #[derive(Debug, Clone)]

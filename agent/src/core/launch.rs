@@ -23,10 +23,6 @@ use super::shared;
 use super::volumes::{persistent_mounts, resolve_persistent};
 use super::{AgentCoreSettings, Confinement, ContainerId, SandboxId, SandboxOwner};
 
-// These are the names of release 0.1.0.
-#[doc(hidden)]
-pub use self::{ContainerLaunch as Launch, FetchUri as Uri, LaunchRejection as Refusal};
-
 /// The memory of a task that requests none, as in Mesos.
 const MEM_DEFAULT: Fixed = Fixed::units(32);
 /// The minimum memory limit. No program starts with less.

@@ -12,10 +12,6 @@ use allotment_types::Timestamp;
 use super::random::AgentRandom;
 use super::{AgentCoreSettings, AgentEffect};
 
-// These are the names of release 0.1.0.
-#[doc(hidden)]
-pub use self::MasterSession as Session;
-
 /// The timeout for a connection attempt and for the response to `register`.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The retry delay after a rejection. The operator has to act, so faster retries do not help.

@@ -28,7 +28,6 @@
 //! - [`shared`]: the volumes that the tasks of a group share.
 //! - [`random`]: the seeded generator behind ids and jitter.
 //! - `spec`: re-exports the container descriptions, which the containerizer's crate defines.
-//! - `former_names`: the method names of release 0.1.0.
 //! - `register`: the registration message and the master's reply.
 //!
 //! [`AgentCore`] takes inputs and the time, and returns effects. The edge starts processes, fetches
@@ -54,7 +53,6 @@ mod dispatch;
 pub mod exec;
 mod executor;
 mod executors;
-mod former_names;
 mod garbage;
 pub(crate) mod gpu_health;
 mod gpus;
@@ -89,7 +87,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 pub use allotment_containerizer::spec::LaunchAttempt;
-use allotment_proto::{allot, mesos};
+use allotment_proto::internal::allot;
+use allotment_proto::mesos;
 use allotment_types::{AgentId, Effects, ExecutorId, FrameworkId, Resources, TaskId, Timestamp};
 
 pub use check::{CheckKind, CheckProbe, CheckProbeResult};
@@ -129,22 +128,6 @@ pub use spec::{confinement, docker, sandbox};
 pub use standalone::STANDALONE;
 use task::{AgentTask, TaskHost};
 
-// These are the names of release 0.1.0.
-#[doc(hidden)]
-pub use self::{
-    AgentCore as Core, AgentCoreSettings as Settings, AgentCounters as Counts,
-    AgentEffect as Effect, AgentInput as Input, AgentListing as Listing, AgentOverview as Overview,
-    AttachableTask as Attachable, CheckKind as Which, CheckProbe as Probe,
-    CheckProbeResult as Probed, ContainerLaunch as Launch, ContainerOutcome as Outcome,
-    ExecCommand as Command, ExecError as NoEntry, ExecutorCallError as CallRefusal,
-    ExecutorRunIds as Run, LaunchAttempt as Attempt, ListedTaskStage as Stage,
-    NestedCommand as NestedOrder, NestedCommandResult as Done, NestedKillMode as Harshness,
-    ProbeProtocol as Exchange, ProbeRequest as Request, RecoveredContainer as Earlier,
-    ResourcesShrunkError as Shrunk, SandboxOwner as Owner, UsagePoint as Point,
-    UsageReading as Reading, is_externally_visible as tells,
-    must_survive_power_loss as outlasts_power,
-};
-
 /// How long an agent that shuts down permanently waits for frameworks to acknowledge status
 /// updates, so that it can send the remaining ones.
 const UPDATE_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -173,7 +156,7 @@ pub struct AgentCore {
     /// Groups with lifecycles in which a task has changed during this step.
     changed_groups: BTreeSet<lifecycle::GroupKey>,
     /// Each framework's latest firewall, and when it arrived.
-    firewalls: BTreeMap<FrameworkId, (Timestamp, allotment_proto::allot::Firewall)>,
+    firewalls: BTreeMap<FrameworkId, (Timestamp, allotment_proto::internal::allot::Firewall)>,
     nested: nested::NestedContainers,
     metering: Metering,
     gpu_health: gpu_health::GpuHealth,

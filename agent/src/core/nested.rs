@@ -21,12 +21,6 @@ use super::launch::ContainerLaunch;
 use super::sandbox::ContainerId;
 use super::{AgentCore, AgentEffect, AgentStep, ContainerOutcome, Record};
 
-// These are the names of release 0.1.0.
-#[doc(hidden)]
-pub use self::{
-    NestedCommand as NestedOrder, NestedCommandResult as Done, NestedKillMode as Harshness,
-};
-
 /// How many nested containers may run in one container.
 const RUNNING_MAX: usize = 256;
 /// How many exit statuses are kept on one agent.

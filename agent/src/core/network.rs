@@ -15,10 +15,6 @@ use allotment_types::Ranges;
 use super::docker::RunOptions;
 pub(super) use error::NetworkRequestError;
 
-// These are the names of release 0.1.0.
-#[doc(hidden)]
-pub use self::ContainerNetworkSpec as Network;
-
 /// The name that Mesos operators give the network that is built in here.
 const MESOS_BRIDGE: &str = "mesos-bridge";
 
@@ -272,7 +268,7 @@ mod tests {
     use super::*;
 
     fn of(container: mesos::ContainerInfo) -> anyhow::Result<ContainerNetworkSpec> {
-        let options = crate::core::docker::options(&container)?;
+        let options = crate::internal::core::docker::options(&container)?;
         Ok(from_wire(&container, &options)?)
     }
 

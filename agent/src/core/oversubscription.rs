@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use allotment_containerizer::spec::confinement::requests_revocable_cpus;
 pub use allotment_containerizer::spec::{CpuSample, CpuTarget};
+use allotment_proto::internal::allot;
+use allotment_proto::mesos;
 use allotment_proto::mesos::task_status::Reason;
-use allotment_proto::{allot, mesos};
 use allotment_types::{Fixed, Resources, TaskId, Timestamp};
 
 use super::executor::AgentExecutorKind;

@@ -4,10 +4,6 @@ use std::time::Duration;
 
 use allotment_containerizer::spec::sandbox::{ContainerId, new_container_id};
 
-// These are the names of release 0.1.0.
-#[doc(hidden)]
-pub use self::AgentRandom as Random;
-
 /// The single source of an agent's random numbers.
 #[derive(Debug, Clone)]
 pub struct AgentRandom(allotment_types::Random);

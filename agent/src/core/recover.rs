@@ -21,10 +21,6 @@ use super::{
     ContainerOutcome, Record, ShutdownPhase,
 };
 
-// These are the names of release 0.1.0.
-#[doc(hidden)]
-pub use self::ResourcesShrunkError as Shrunk;
-
 /// Recovery is impossible because the agent's resources have shrunk below what is in use.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(

@@ -1,7 +1,8 @@
 //! Registration with a master: the agent's request and the master's responses.
 
 use allotment_proto::convert::{domain_to_wire, resources_to_wire};
-use allotment_proto::{MESSAGE_LEN_MAX, allot, mesos};
+use allotment_proto::internal::allot;
+use allotment_proto::{MESSAGE_LEN_MAX, mesos};
 use allotment_types::{AgentId, Timestamp};
 
 use super::task::AgentTask;

@@ -8,13 +8,6 @@ pub mod confinement {
         Confinement, ConfinementError, ContainerVolume, MountSource, PluginVolume, Rlimit,
         TerminalDimensions,
     };
-
-    // These are the names of release 0.1.0.
-    #[doc(hidden)]
-    pub use self::{
-        ContainerVolume as Volume, MountSource as Source, PluginVolume as External,
-        TerminalDimensions as Terminal,
-    };
 }
 
 /// The types for a task's Docker `parameters`.
@@ -28,8 +21,4 @@ pub mod docker {
 /// Container names and sandbox paths, in Mesos' layout.
 pub mod sandbox {
     pub use allotment_containerizer::spec::sandbox::{ContainerId, SandboxId, SandboxOwner};
-
-    // These are the names of release 0.1.0.
-    #[doc(hidden)]
-    pub use self::SandboxOwner as Owner;
 }

@@ -6,8 +6,8 @@
 
 pub use allotment_containerizer::spec::sandbox::STANDALONE;
 use allotment_containerizer::spec::sandbox::enclosing_container;
-use allotment_proto::allot::master_message::Message;
 use allotment_proto::convert::resources_from_wire;
+use allotment_proto::internal::allot::master_message::Message;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskStatus};
 use allotment_types::{FrameworkId, ResourceName, Resources, TaskId, Timestamp};

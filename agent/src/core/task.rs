@@ -21,8 +21,8 @@ use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use allotment_proto::allot;
 use allotment_proto::convert::resources_from_wire;
+use allotment_proto::internal::allot;
 use allotment_proto::mesos::task_status::{Reason, Source};
 use allotment_proto::mesos::{self, TaskState, TaskStatus};
 use allotment_types::{AgentId, FrameworkId, Resources, Timestamp};
@@ -39,10 +39,6 @@ use updates::InFlight;
 pub(super) use updates::{network, running_delay};
 use verdict::TaskKillInProgress;
 pub(super) use verdict::TaskVerdict;
-
-// These are the names of release 0.1.0.
-#[doc(hidden)]
-pub use self::AgentTask as Task;
 
 /// How often one run of the agent relaunches a task whose container never started. A task whose
 /// launch crashes the launcher must not do so forever.

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use allotment_client::mesos::semantics;
-use allotment_proto::{allot, mesos};
+use allotment_proto::internal::allot;
+use allotment_proto::mesos;
 use allotment_types::{ExecutorId, FrameworkId, TaskId, Timestamp};
 
 use super::executor::{self, AgentExecutorKey, AgentExecutorKind};

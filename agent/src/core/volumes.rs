@@ -9,15 +9,11 @@ pub use allotment_containerizer::spec::volumes::{PersistentMount, PersistentMoun
 pub(crate) use allotment_containerizer::spec::volumes::{
     add_executor_volumes, persistent_mounts, resolve_persistent, split_adoption, volume_directory,
 };
-use allotment_proto::allot;
 use allotment_proto::convert::resources_from_wire;
+use allotment_proto::internal::allot;
 use allotment_types::{ResourceName, Resources};
 
 use super::{AgentCore, AgentEffect, AgentStep};
-
-// These are the names of release 0.1.0.
-#[doc(hidden)]
-pub use self::PersistentMount as Mounted;
 
 impl AgentCore {
     /// Whether the volume of an [`AgentEffect::MakeVolume`] came with the master's response to a

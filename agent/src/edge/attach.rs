@@ -14,7 +14,7 @@ use tonic::Status;
 use super::exec::{ExecService, rejection_status};
 use super::follow::{FilePosition, SandboxFileReader};
 use super::query::{AgentQuery, ExecTarget};
-use crate::core::AttachableTask;
+use crate::internal::core::AttachableTask;
 
 /// How many chunks may be queued for a slow client.
 const CHUNK_QUEUE_LEN: usize = 4;

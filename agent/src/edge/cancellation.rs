@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::core::AgentInput;
+use crate::internal::core::AgentInput;
 
 /// How long exits are held after SIGCONT. Without a SIGTERM in this time, the job was only resumed.
 const HOLD: Duration = Duration::from_secs(5);

@@ -8,7 +8,7 @@
 //!
 //! A record is written before any action that depends on it, so this process may crash at any
 //! instant. Records that must survive a power loss are also synced to disk
-//! ([`crate::core::must_survive_power_loss`]).
+//! ([`crate::internal::core::must_survive_power_loss`]).
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -20,7 +20,7 @@ use allotment_proto::allot::CheckpointRecord;
 use nix::fcntl::{FallocateFlags, fallocate};
 use prost::Message;
 
-use crate::core::{Checkpoint, Record};
+use crate::internal::core::{Checkpoint, Record};
 
 const DIRECTORY: &str = "meta/checkpoint";
 /// A second copy of the agent's own record, which has its reservations and volumes.
@@ -296,7 +296,7 @@ fn parse_frame(bytes: &[u8]) -> Option<(&[u8], usize)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::Record;
+    use crate::internal::core::Record;
     use allotment_proto::{allot, mesos};
 
     fn task_over_record(task: &str) -> Record {

@@ -4,7 +4,7 @@ use allotment_containerizer::spec::ContainerEvent;
 use allotment_containerizer::supervisor::ContainerEventSender;
 use tokio::sync::mpsc;
 
-use crate::core::AgentInput;
+use crate::internal::core::AgentInput;
 
 /// A sender through which the containerizer reports to `inputs`.
 pub(super) fn sender(inputs: mpsc::Sender<AgentInput>) -> ContainerEventSender {

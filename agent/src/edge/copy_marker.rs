@@ -7,9 +7,9 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use allotment_proto::allot::master_message::Message;
+use allotment_proto::internal::allot::master_message::Message;
 
-use crate::core::AgentInput;
+use crate::internal::core::AgentInput;
 
 const MARKER: &str = "meta/rejected-as-copy";
 

@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::AgentStartError;
 use super::query::AgentQuery;
 use crate::config::Isolator;
-use crate::core::AgentInput;
+use crate::internal::core::AgentInput;
 
 /// `/proc` counts in steps of 10 ms, so this resolves a hundredth of a core.
 const INTERVAL: Duration = Duration::from_secs(1);

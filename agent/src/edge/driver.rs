@@ -18,7 +18,7 @@ use allotment_containerizer::supervisor::sandbox::{
     destroy_volume, make_volume, remove_sandbox, restore_volume,
 };
 use allotment_containerizer::{OutcomeCounters, clock};
-use allotment_proto::allot::HostReport;
+use allotment_proto::internal::allot::HostReport;
 use allotment_types::{AgentId, Effects, FrameworkId, TaskId};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
@@ -36,7 +36,7 @@ use super::query::{AgentQuery, NestedWaiter, PendingChange};
 use super::store;
 use super::sync_barrier::SyncBarrier;
 use super::{AgentRunError, EventLoopError};
-use crate::core::{
+use crate::internal::core::{
     AgentCore, AgentEffect, AgentInput, CheckProbe, Record, must_survive_power_loss,
 };
 
@@ -439,7 +439,7 @@ impl AgentEventLoop {
         }
     }
 
-    fn send(&mut self, session: u64, message: allotment_proto::allot::AgentMessage) {
+    fn send(&mut self, session: u64, message: allotment_proto::internal::allot::AgentMessage) {
         let Some(link) = self.link.as_ref().filter(|link| link.session == session) else {
             return;
         };

@@ -28,7 +28,7 @@ use super::files::{SandboxService, parse_task_ids};
 use super::guard::{auth_context, may_run_as};
 use super::nested::NestedService;
 use super::query::{AgentQuery, ExecTarget};
-use crate::core::{ContainerLaunch, ExecCommand, ExecError};
+use crate::internal::core::{ContainerLaunch, ExecCommand, ExecError};
 
 /// How many chunks may be queued for a slow reader, which then blocks only its own command.
 const CHUNK_QUEUE_LEN: usize = 4;

@@ -8,7 +8,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::executors::{CallError, ExecutorEventStream, ExecutorService};
 use super::mesos::executor::bearer;
-use crate::core::ExecutorCallError;
+use crate::internal::core::ExecutorCallError;
 
 #[tonic::async_trait]
 impl Executor for ExecutorService {

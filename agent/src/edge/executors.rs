@@ -14,7 +14,7 @@ use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Interval, MissedTickBehavior, interval_at};
 
-use crate::core::{AgentInput, ContainerId, ExecutorCallError};
+use crate::internal::core::{AgentInput, ContainerId, ExecutorCallError};
 
 /// The largest call, in bytes.
 pub(super) const CALL_LEN_MAX: usize = MESSAGE_LEN_MAX;

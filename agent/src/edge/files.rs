@@ -30,7 +30,7 @@ use tonic::{Request, Response, Status};
 use super::follow::{FilePosition, POLL, SandboxFileReader};
 use super::guard::auth_context;
 use super::query::AgentQuery;
-use crate::core::{ContainerId, STANDALONE, SandboxId};
+use crate::internal::core::{ContainerId, STANDALONE, SandboxId};
 
 /// How many chunks may be queued for a slow reader, which then blocks only its own stream.
 const CHUNK_QUEUE_LEN: usize = 4;

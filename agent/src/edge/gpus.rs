@@ -18,8 +18,8 @@ use tokio::sync::mpsc;
 
 use super::guard::audited;
 use super::query::{self, AgentQuery, ask};
-use crate::core::changes::AgentChange;
-use crate::core::gpu_health::{GpuStatus, WithdrawnBy, WithdrawnGpus};
+use crate::internal::core::changes::AgentChange;
+use crate::internal::core::gpu_health::{GpuStatus, WithdrawnBy, WithdrawnGpus};
 
 const FILE_NAME: &str = "deactivated-gpus.json";
 /// The pause between two rounds of checks. A broken GPU fails tasks for at most this long.

@@ -12,7 +12,7 @@ use allotment_security::Credentials;
 use tokio::sync::watch;
 
 use crate::config::Isolator;
-use crate::core::disk_pressure::disk_full;
+use crate::internal::core::disk_pressure::disk_full;
 
 const DISK_INTERVAL: Duration = Duration::from_secs(1);
 /// Everything else is measured once in this many samples.

@@ -34,7 +34,7 @@ use super::mesos::sessions::MesosSessions;
 use super::mesos::{AgentOperatorApi, AgentProcessInfo};
 use super::query::{AgentQuery, ask};
 use super::volumes::VolumeService;
-use crate::core::AgentOverview;
+use crate::internal::core::AgentOverview;
 
 #[derive(Debug, Clone)]
 struct AgentHttpState {

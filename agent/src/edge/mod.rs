@@ -18,7 +18,7 @@
 //! - `log_cursor`: reads output with its times, for `timed_read` and `log_forwarding`.
 //! - `store`: the work directory. `checkpoint`: the state persisted there. `detect`: the machine's
 //!   resources and identity.
-//! - `platform`: the attribute that describes the host. `address`: the host's IP address.
+//! - `platform`: the agent's features and host facts. `address`: the host's IP address.
 //! - `cancellation`: the exits of tasks when Slurm cancels the agent's job. `ephemeral`: a work
 //!   directory that is deleted on exit. `streams`: open output streams, which delay an exit.
 //! - `startup`: the steps of [`start`]. `settings`: derives the core's settings from the
@@ -77,8 +77,8 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinError, JoinHandle};
 
 use super::config::{AgentConfig, AgentConfigError, AgentOptions, Isolator};
-use super::core::{AgentInput, Departure, ResourcesShrunkError};
 pub use crate::allocation::within_allocation;
+use crate::internal::core::{AgentInput, Departure, ResourcesShrunkError};
 pub use copy_marker::CopyMarkerError;
 pub use ephemeral::EphemeralDir;
 pub use platform::assumed_attributes;

@@ -12,7 +12,7 @@ use tonic::Status;
 
 use super::exec::rejection_status;
 use super::query::{AgentQuery, NestedWaitCondition};
-use crate::core::{
+use crate::internal::core::{
     AgentInput, ExecError, NestedCommand, NestedCommandResult, NestedId, NestedKillMode,
     NestedState, NestedView,
 };

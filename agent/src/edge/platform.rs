@@ -1,8 +1,6 @@
-//! The value of the attribute [`AgentConfig::PLATFORM_ATTRIBUTE`]: the host's processor,
-//! distribution and software as `key=value` pairs between commas.
+//! What the agent says about itself: its features, and the [`Platform`] of its host.
 //!
-//! It is one attribute because every offer repeats it. Detection reads a few files and does not
-//! start Java.
+//! Detection reads a few files and does not start Java.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -12,6 +10,9 @@ use std::path::{Path, PathBuf};
 
 use allotment_images::squashfs::UNSQUASHFS;
 use allotment_proto::attributes::Attributes;
+use allotment_proto::internal::allot::AgentFeature;
+use allotment_proto::internal::platform::{Platform, Words};
+use allotment_proto::mesos::agent_info::Feature;
 use allotment_proto::{features, mesos};
 
 use crate::config::{AgentConfig, Isolation, Isolator};
@@ -26,7 +27,17 @@ const LEVELS: [&str; 3] = [
 /// The flags that HTCondor advertises.
 const FLAGS: &str = "ssse3 sse4_1 sse4_2 avx avx2 avx512f avx512dq avx512_vnni";
 
-const VALUE_CHARS_MAX: usize = 80;
+/// The values of `AgentInfo.features` that every agent has. The core adds those for GPUs.
+pub(super) const FEATURES: [i32; 8] = [
+    Feature::Startup as i32,
+    Feature::ResizeVolume as i32,
+    Feature::Groups as i32,
+    Feature::Wrapper as i32,
+    AgentFeature::JobNode as i32,
+    AgentFeature::GroupControl as i32,
+    AgentFeature::Projects as i32,
+    AgentFeature::UserCaches as i32,
+];
 
 /// The attributes that frameworks would see on a root agent of this host with every default
 /// isolator. It only reads files.
@@ -38,58 +49,47 @@ pub fn assumed_attributes() -> Vec<mesos::Attribute> {
     let path = environment.iter().find(|(name, _)| name == "PATH");
     let platform = describe(path.map_or("", |(_, path)| path), true);
     attributes.push_text(AgentConfig::PLATFORM_ATTRIBUTE, &platform);
-    let words = [
-        features::STARTUP,
-        features::GROUPS,
-        features::WRAPPER,
-        features::GPU_SHARES,
-        features::JOB_NODE,
-        features::GROUP_CONTROL,
-    ]
-    .join(" ");
     let host = nix::unistd::gethostname().unwrap_or_default();
     attributes.push_text(allotment_proto::pools::SUBMIT_HOST, &host.to_string_lossy());
-    attributes.push_text(features::ATTRIBUTE, &words);
-    attributes.to_wire()
+    let agent = mesos::AgentInfo {
+        features: [&FEATURES[..], &[i32::from(AgentFeature::GpuShares)]].concat(),
+        ..Default::default()
+    };
+    let mut attributes = attributes.to_wire();
+    attributes.extend(features::attribute(&agent));
+    attributes
 }
 
 /// Describes this host, whose tasks get the search path `path`.
 pub(super) fn describe(path: &str, runs_images: bool) -> String {
     let arch = std::env::consts::ARCH;
-    let mut facts = vec![("arch", arch.to_owned())];
-    let supported = [
-        allotment_projects::task::PLATFORM_FACT,
-        allotment_projects::cache::PLATFORM_FACT,
-    ];
-    facts.extend(supported.map(|(name, version)| (name, version.to_owned())));
-    facts.extend(distribution(Path::new("/")).map(|name| ("os", name)));
-    if arch == "x86_64" {
-        facts.extend(cpu_flags().iter().flat_map(|flags| processor(flags)));
-    }
-    facts.extend(
-        find_program(path, "java")
-            .iter()
-            .flat_map(|program| java(program)),
-    );
+    let os = distribution(Path::new("/"));
+    let flags = (arch == "x86_64").then(cpu_flags).flatten();
+    let (level, flags) = flags.as_deref().map(processor).unzip();
+    let (java, jvm) = find_program(path, "java").as_deref().map(java).unzip();
     let versions = (6..30)
         .map(|minor| format!("3.{minor}"))
         .chain(["3".to_owned()]);
     let pythons: Vec<_> = versions
         .filter(|it| find_program(path, &format!("python{it}")).is_some())
         .collect();
-    facts.push(("python", pythons.join(" ")));
-    facts.push(("node", find_program(path, "node").is_some().to_string()));
     let formats = match (runs_images, find_program(path, UNSQUASHFS)) {
         (false, _) => "",
         (true, None) => "dir",
         (true, Some(_)) => "dir sif",
     };
-    facts.push(("images", formats.to_owned()));
-    let pairs = facts.iter().map(|(key, value)| {
-        let value = value.chars().filter(|c| *c != ',' && !c.is_control());
-        format!("{key}={}", String::from_iter(value.take(VALUE_CHARS_MAX)))
-    });
-    pairs.collect::<Vec<_>>().join(",")
+    Platform {
+        arch: Some(arch),
+        os: os.as_deref(),
+        level,
+        flags: flags.as_deref().map(Words),
+        java: java.as_deref(),
+        jvm: jvm.flatten().as_deref(),
+        python: Some(Words(&pythons.join(" "))),
+        node: Some(find_program(path, "node").is_some()),
+        images: Some(Words(formats)),
+    }
+    .to_string()
 }
 
 /// The name and version of the distribution below `root`.
@@ -126,28 +126,28 @@ fn cpu_flags() -> Option<String> {
     Some(line.split_once(':')?.1.to_owned())
 }
 
-fn processor(flags: &str) -> [(&'static str, String); 2] {
+/// The level, and the flags that are advertised.
+fn processor(flags: &str) -> (u8, String) {
     let flags: BTreeSet<&str> = flags.split_whitespace().collect();
     let has_all = |level: &&&str| level.split(' ').all(|flag| flags.contains(flag));
-    let level = 1 + LEVELS.iter().take_while(has_all).count();
+    let level = (LEVELS.iter().take_while(has_all)).fold(1, |level, _| level + 1);
     let listed: Vec<&str> = FLAGS
         .split(' ')
         .filter(|flag| flags.contains(flag))
         .collect();
-    [("level", level.to_string()), ("flags", listed.join(" "))]
+    (level, listed.join(" "))
 }
 
 /// The version and vendor from the runtime's `release` file. Without one, the version is empty.
-fn java(program: &Path) -> Vec<(&'static str, String)> {
+fn java(program: &Path) -> (String, Option<String>) {
     let program = fs::canonicalize(program).unwrap_or_default();
     // `HOME/bin/java`, or `HOME/jre/bin/java` up to Java 8.
     let mut homes = program.ancestors().skip(2).take(2);
     let release = homes.find_map(|home| fs::read_to_string(home.join("release")).ok());
     let release = release.unwrap_or_default();
     let version = variable(&release, "JAVA_VERSION").unwrap_or_default();
-    let mut facts = vec![("java", version.to_owned())];
-    facts.extend(variable(&release, "IMPLEMENTOR").map(|name| ("jvm", name.to_owned())));
-    facts
+    let vendor = variable(&release, "IMPLEMENTOR").map(str::to_owned);
+    (version.to_owned(), vendor)
 }
 
 fn find_program(path: &str, program: &str) -> Option<PathBuf> {
@@ -200,10 +200,10 @@ mod tests {
     #[test]
     fn a_level_needs_all_flags_of_the_levels_below() {
         let [v2, v3, v4] = LEVELS;
-        assert_eq!(processor("fpu sse2")[0].1, "1");
-        assert_eq!(processor(&format!("{v2} {v4}"))[0].1, "2");
-        let [(_, level), (_, flags)] = processor(&format!("{v2} {v3}"));
-        assert_eq!((&*level, &*flags), ("3", "ssse3 sse4_1 sse4_2 avx avx2"));
+        assert_eq!(processor("fpu sse2").0, 1);
+        assert_eq!(processor(&format!("{v2} {v4}")).0, 2);
+        let (level, flags) = processor(&format!("{v2} {v3}"));
+        assert_eq!((level, &*flags), (3, "ssse3 sse4_1 sse4_2 avx avx2"));
     }
 
     #[test]

@@ -18,7 +18,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::probe_request::{self, ProbeTarget};
-use crate::core::{CheckProbe, CheckProbeResult, ContainerLaunch, ExecError, ProbeRequest};
+use crate::internal::core::{
+    CheckProbe, CheckProbeResult, ContainerLaunch, ExecError, ProbeRequest,
+};
 
 /// How many bytes of a command's output are kept. The end is kept, because it is the most
 /// informative.

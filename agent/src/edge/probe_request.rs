@@ -20,7 +20,7 @@ use tonic::codegen::Service;
 use tonic::transport::Endpoint;
 
 use super::probe::{NetworkProbeError, UNREACHABLE, connect, connect_failed, handshake};
-use crate::core::{CheckProbeResult, ProbeProtocol, ProbeRequest};
+use crate::internal::core::{CheckProbeResult, ProbeProtocol, ProbeRequest};
 use allotment_security::http::{Body, ask};
 
 /// A health response has a few bytes.

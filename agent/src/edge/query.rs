@@ -8,12 +8,12 @@ use axum::http::StatusCode;
 use tokio::sync::{mpsc, oneshot};
 
 use super::driver::AgentEventLoop;
-use crate::core::changes::{AgentChange, AgentChangeError};
-use crate::core::gpu_health::GpuStatus;
-use crate::core::step_containers::{InvalidStepToken, StepContainerRequest};
-use crate::core::volume_holders::VolumeHolders;
-use crate::core::volumes::volume_directory;
-use crate::core::{
+use crate::internal::core::changes::{AgentChange, AgentChangeError};
+use crate::internal::core::gpu_health::GpuStatus;
+use crate::internal::core::step_containers::{InvalidStepToken, StepContainerRequest};
+use crate::internal::core::volume_holders::VolumeHolders;
+use crate::internal::core::volumes::volume_directory;
+use crate::internal::core::{
     AgentListing, AgentOverview, AttachableTask, ContainerId, ContainerLaunch, CpuTarget,
     ExecCommand, ExecError, ListedContainer, NestedId, NestedState, NestedView, TokenlessExecutor,
     UsagePoint,

@@ -7,7 +7,7 @@ use allotment_containerizer::{UsageSampler, clock};
 use tokio::sync::{mpsc, oneshot};
 
 use super::query::AgentQuery;
-use crate::core::{AgentInput, ContainerId, UsageReading};
+use crate::internal::core::{AgentInput, ContainerId, UsageReading};
 
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(30);

@@ -14,7 +14,9 @@ use allotment_types::Resources;
 use super::{detect, platform};
 use crate::allocation;
 use crate::config::{AgentConfig, Isolator, address_v6};
-use crate::core::{AgentCoreSettings, Checkpoint, ExecutorSettings, ExitPolicy, LogBound};
+use crate::internal::core::{
+    AgentCoreSettings, Checkpoint, ExecutorSettings, ExitPolicy, LogBound,
+};
 
 /// The host in the agent's URL.
 pub(super) fn advertised_host(config: &AgentConfig, address: SocketAddr) -> String {

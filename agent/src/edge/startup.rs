@@ -29,7 +29,7 @@ use super::{
 };
 use crate::allocation;
 use crate::config::{AgentConfig, AgentOptions};
-use crate::core::{AgentCore, AgentCoreSettings, AgentInput, Checkpoint, ExitPolicy};
+use crate::internal::core::{AgentCore, AgentCoreSettings, AgentInput, Checkpoint, ExitPolicy};
 
 /// The capacity of the event loop's input queue. Senders block when it is full.
 const INPUT_QUEUE_LEN: usize = 4096;

@@ -15,7 +15,7 @@ use tonic::Code;
 use super::guard::audited;
 use super::nested::NestedService;
 use super::query::{AgentQuery, ask};
-use crate::core::{NestedCommand, NestedId};
+use crate::internal::core::{NestedCommand, NestedId};
 
 type RouteState = (mpsc::Sender<AgentQuery>, NestedService);
 

@@ -9,7 +9,7 @@ use allotment_containerizer::clock;
 use allotment_types::{AgentId, ExecutorId, FrameworkId, IdError, lock_soon};
 use serde::{Deserialize, Serialize};
 
-use crate::core::{AgentInput, ContainerId, SandboxId, SandboxOwner};
+use crate::internal::core::{AgentInput, ContainerId, SandboxId, SandboxOwner};
 
 const LOCK: &str = "agent.lock";
 pub(super) const ID: &str = "meta/agent.json";

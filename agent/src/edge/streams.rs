@@ -8,7 +8,7 @@ use axum::response::Response;
 use http_body_util::BodyExt as _;
 use tokio::sync::{mpsc, watch};
 
-use crate::core::AgentInput;
+use crate::internal::core::AgentInput;
 
 /// Monitoring requests, which never stop, are not among these.
 const PATHS: [&str; 6] = [

@@ -10,7 +10,7 @@ use std::io;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::checkpoint::CheckpointLog;
-use crate::core::{AgentEffect, is_externally_visible};
+use crate::internal::core::{AgentEffect, is_externally_visible};
 
 /// With this many effects waiting, the event loop should accept no more inputs.
 const LEN_MAX: usize = 4096;
@@ -108,7 +108,7 @@ const fn is_volume_effect(effect: &AgentEffect) -> bool {
 mod tests {
     use super::super::checkpoint::RecoveredCheckpoint;
     use super::*;
-    use crate::core::ContainerId;
+    use crate::internal::core::ContainerId;
 
     fn container() -> ContainerId {
         ContainerId::parse("5b6ac9f2-5f3e-4e3a-9a3e-1a2b3c4d5e6f").unwrap()

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use super::files::parse_task_ids;
 use super::guard::audited;
 use super::query::{self, AgentQuery};
-use crate::core::changes::AgentChange;
+use crate::internal::core::changes::AgentChange;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -22,8 +22,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::guard::auth_context;
 use super::query::AgentQuery;
-use crate::core::volume_holders::{VolumeHolders, VolumeKey};
-use crate::core::volumes::volume_directory;
+use crate::internal::core::volume_holders::{VolumeHolders, VolumeKey};
+use crate::internal::core::volumes::volume_directory;
 
 const CHUNK_LEN: usize = 256 << 10;
 /// An export waits when its reader is this many chunks behind.

@@ -3,13 +3,16 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use allotment_agent::core::{AgentEffect, AgentInput, ContainerId, ContainerOutcome, OutOfMemory};
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
+use allotment_agent::internal::core::{
+    AgentEffect, AgentInput, ContainerId, ContainerOutcome, OutOfMemory,
+};
+use allotment_proto::convert;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::mesos::framework_info::capability;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState, TaskStatus};
-use allotment_proto::{allot, convert};
 use allotment_types::AgentId;
 use proptest::prelude::*;
 
@@ -31,7 +34,7 @@ fn the_first_registration_has_no_id_and_every_later_one_has() {
                     },
                     ..Default::default()
                 })),
-                term: None,
+                ..Default::default()
             },
         },
     );
@@ -87,7 +90,7 @@ fn messages_of_an_old_session_are_ignored() {
     }));
     let message = allot::MasterMessage {
         message,
-        term: None,
+        ..Default::default()
     };
     a.feed(AgentInput::Master {
         session: old,

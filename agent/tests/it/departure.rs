@@ -1,10 +1,10 @@
 //! An agent's core unregisters on its own initiative, on virtual time.
 
-use allotment_agent::core::{AgentEffect, AgentInput, Departure, ExitPolicy};
-use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
+use allotment_agent::internal::core::{AgentEffect, AgentInput, Departure, ExitPolicy};
 use allotment_proto::convert::resources_to_wire;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::mesos::TaskState;
 use allotment_types::{Resources, Role};
 

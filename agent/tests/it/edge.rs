@@ -7,9 +7,9 @@ use std::os::unix::fs::symlink;
 use std::time::Duration;
 
 use allotment_agent::AgentStartError;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
-use allotment_proto::allot::sandbox_client::SandboxClient;
-use allotment_proto::allot::{self, SandboxListRequest, SandboxReadRequest};
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
+use allotment_proto::internal::allot::sandbox_client::SandboxClient;
+use allotment_proto::internal::allot::{self, SandboxListRequest, SandboxReadRequest};
 use allotment_proto::mesos::command_info::Uri;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{TaskInfo, TaskState};

@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::convert::resources_to_wire;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::mesos::executor_info::Type;
 use allotment_proto::mesos::{self, TaskInfo, TaskState};
 

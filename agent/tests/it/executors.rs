@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use allotment_agent::core::{AgentEffect, ContainerOutcome, ExecutorCallError};
-use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
+use allotment_agent::internal::core::{AgentEffect, ContainerOutcome, ExecutorCallError};
 use allotment_proto::executor::event::Type as EventType;
 use allotment_proto::executor::{call, event};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::mesos::framework_info::capability;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
@@ -431,7 +431,7 @@ fn a_second_subscription_takes_the_place_of_the_first() {
     assert_eq!(a.next(), AgentEffect::CloseExecutor { number: first });
     a.event(second, EventType::Subscribed);
     a.nothing_else();
-    a.feed(allotment_agent::core::AgentInput::ExecutorClosed { number: first });
+    a.feed(allotment_agent::internal::core::AgentInput::ExecutorClosed { number: first });
     a.kill("t", None);
     a.event(second, EventType::Kill);
 }

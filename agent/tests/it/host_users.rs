@@ -13,9 +13,9 @@ use std::path::Path;
 
 use allotment_images::ImageProcess;
 use allotment_images::local_image::LocalImageBuilder;
-use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::convert::resources_to_wire;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::mesos::container_info::DockerInfo;
 use allotment_proto::mesos::{self, Parameter, TaskInfo, TaskState, TaskStatus, check_info};
 use allotment_security::accounts::dynamic_id;

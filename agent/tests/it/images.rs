@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use allotment_images::ImageProcess;
 use allotment_images::local_image::{LocalImage, LocalImageBuilder};
-use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::convert::resources_to_wire;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::mesos::container_info::{self, DockerInfo, MesosInfo};
 use allotment_proto::mesos::{self, ContainerInfo, Parameter, TaskState, check_info};
 use allotment_types::{Resources, Role};

@@ -3,12 +3,13 @@
 
 use std::time::Duration;
 
-use allotment_agent::core::{AgentEffect, AgentInput, ContainerLaunch};
+use allotment_agent::internal::core::{AgentEffect, AgentInput, ContainerLaunch};
 use allotment_client::mesos::semantics;
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
+use allotment_proto::json;
 use allotment_proto::mesos::{self, TaskState};
-use allotment_proto::{allot, json};
 use serde_json::json;
 
 use crate::support::agent_api::{get, line};

@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::convert::resources_to_wire;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::mesos::command_info::Uri;
 use allotment_proto::mesos::volume::{Mode as Access, Source, source};
 use allotment_proto::mesos::{ContainerInfo, TaskState, Volume};

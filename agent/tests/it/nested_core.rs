@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_agent::core::{
+use allotment_agent::internal::core::{
     AgentEffect, AgentInput, ContainerId, ContainerOutcome, ExecCommand, ExecError, NestedCommand,
     NestedCommandResult, NestedId, NestedKillMode, NestedState,
 };

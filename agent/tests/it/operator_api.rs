@@ -244,10 +244,11 @@ async fn tasks_and_executors_are_listed_by_stage_without_secrets() {
     assert!(each(&listed["metrics"], "/name").contains("system/load_1min"));
 
     c.master.acknowledge(&last).await;
-    let shutdown = allotment_proto::allot::ShutdownFramework {
+    let shutdown = allotment_proto::internal::allot::ShutdownFramework {
         framework_id: crate::support::framework_id(),
     };
-    let shutdown = allotment_proto::allot::master_message::Message::ShutdownFramework(shutdown);
+    let shutdown =
+        allotment_proto::internal::allot::master_message::Message::ShutdownFramework(shutdown);
     c.master.send(shutdown).await;
     let is_completed = |state: &Value| {
         let completed = &state["get_frameworks"]["completed_frameworks"];

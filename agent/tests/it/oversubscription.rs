@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_agent::core::{AgentEffect, AgentInput, ContainerId, CpuSample, Oversubscription};
-use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
+use allotment_agent::internal::core::{
+    AgentEffect, AgentInput, ContainerId, CpuSample, Oversubscription,
+};
 use allotment_proto::executor::event::Type as EventType;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_types::Fixed;

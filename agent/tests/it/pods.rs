@@ -4,11 +4,11 @@
 use std::fs;
 use std::path::PathBuf;
 
-use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
-use allotment_proto::allot::{SandboxListRequest, SandboxReadRequest};
 use allotment_proto::convert::resources_to_wire;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
+use allotment_proto::internal::allot::{SandboxListRequest, SandboxReadRequest};
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::volume::source::{self, SandboxPath, sandbox_path};
 use allotment_proto::mesos::{self, TaskInfo, TaskState};

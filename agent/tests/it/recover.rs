@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use allotment_agent::core::{
+use allotment_agent::internal::core::{
     AgentCore, AgentEffect, AgentInput, ContainerOutcome, SandboxId, SandboxOwner,
 };
-use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::framework_info::capability;
 use allotment_proto::mesos::task_status::Reason;
@@ -345,7 +345,7 @@ fn a_lost_record_loses_only_its_own_contents() {
     a.runs("other");
     let whole = a.records.clone();
     for i in 0..whole.len() {
-        let mut checkpoint = allotment_agent::core::Checkpoint::default();
+        let mut checkpoint = allotment_agent::internal::core::Checkpoint::default();
         let mut damage = Vec::new();
         for (j, record) in whole.iter().enumerate() {
             if i != j {
@@ -374,7 +374,7 @@ fn a_snapshot_is_equivalent_to_the_records() {
     a.kill("open", None);
     a.wait(Duration::from_millis(1));
     let before = a.checkpoint();
-    let mut from_snapshot = allotment_agent::core::Checkpoint::default();
+    let mut from_snapshot = allotment_agent::internal::core::Checkpoint::default();
     for record in a.core.snapshot() {
         from_snapshot.apply(record).unwrap();
     }

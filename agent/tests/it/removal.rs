@@ -3,9 +3,9 @@
 use std::fs;
 
 use allotment_agent::AgentRunError;
-use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::convert::{resources_from_wire, resources_to_wire};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
 use allotment_types::{Resources, Role};
 
 use crate::support::agent_api::line;

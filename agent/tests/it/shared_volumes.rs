@@ -1,11 +1,13 @@
 //! The shared volumes of a group in the agent's core. `host_users/group_volumes.rs` mounts them.
 
-use allotment_agent::core::shared::SharedVolumeCommand;
-use allotment_agent::core::{AgentEffect, AgentInput, ContainerId, ContainerLaunch};
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
-use allotment_proto::allot::shared_volume::{Empty, Source};
-use allotment_proto::allot::{self, SharedMount, SharedVolume, SharedVolumes, VolumeFiles};
+use allotment_agent::internal::core::shared::SharedVolumeCommand;
+use allotment_agent::internal::core::{AgentEffect, AgentInput, ContainerId, ContainerLaunch};
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
+use allotment_proto::internal::allot::shared_volume::{Empty, Source};
+use allotment_proto::internal::allot::{
+    self, SharedMount, SharedVolume, SharedVolumes, VolumeFiles,
+};
 use allotment_proto::mesos::{self, ExecutorInfo, TaskInfo, TaskState};
 use prost::Message;
 

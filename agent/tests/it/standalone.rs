@@ -3,9 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use allotment_agent::core::STANDALONE;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
-use allotment_proto::{allot, mesos};
+use allotment_agent::internal::core::STANDALONE;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
+use allotment_proto::mesos;
 use serde_json::{Value, json};
 
 use crate::support::agent_api::{get, post, read, read_until};

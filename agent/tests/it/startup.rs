@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::time::Duration;
 
-use allotment_agent::core::AgentEffect;
+use allotment_agent::internal::core::AgentEffect;
 use allotment_proto::allot::Startup;
 use allotment_proto::allot::startup::{File, Link, Output};
 use allotment_proto::mesos::agent_info::Feature;
@@ -59,6 +59,14 @@ async fn every_step_is_performed_also_by_an_init_that_is_reused() {
             Feature::Groups,
             Feature::Wrapper
         ]));
+        let listed = allotment_proto::features::attribute(&c.registered.agent).unwrap();
+        assert!(
+            listed
+                .text
+                .unwrap()
+                .value
+                .ends_with(" projects user-caches")
+        );
         let home = tempfile::tempdir().unwrap();
         let at = |name: &str| home.path().join(name);
         script(
@@ -242,7 +250,10 @@ async fn files_are_opened_as_the_tasks_user() {
 const DELAY: Duration = Duration::from_millis(25);
 
 /// An agent with a started task `t`, whose TASK_RUNNING is held back.
-fn holding_back() -> (AgentCoreFixture, allotment_agent::core::ContainerId) {
+fn holding_back() -> (
+    AgentCoreFixture,
+    allotment_agent::internal::core::ContainerId,
+) {
     let startup = Startup {
         running_delay_ms: Some(25),
         ..Default::default()

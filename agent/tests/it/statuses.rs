@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use allotment_agent::core::AgentInput;
-use allotment_proto::allot::LaunchStep;
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_agent::internal::core::AgentInput;
+use allotment_proto::internal::allot::LaunchStep;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState, TaskStatus};
 use allotment_proto::{MESSAGE_LEN_MAX, details, json};

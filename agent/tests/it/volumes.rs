@@ -2,10 +2,10 @@
 
 mod disks;
 
-use allotment_agent::core::{AgentCore, AgentEffect};
-use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
+use allotment_agent::internal::core::{AgentCore, AgentEffect};
 use allotment_proto::convert::{resources_from_wire, resources_to_wire};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_types::{Resources, Role};

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
-use allotment_proto::allot::{
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
+use allotment_proto::internal::allot::{
     Ipv4Range, MasterMessage, NetworkInterest, NetworkReport, NetworkUpdate,
 };
 use allotment_proto::partial_table::{PARTIAL_RECORD, Topic, WHOLE_TABLE_MAX};

@@ -3,8 +3,8 @@
 //! A real agent encodes its registration on its own machine. Here thousands of agents share the
 //! machine with the measured master, so they keep their messages encoded in advance.
 
-use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
 use bytes::{BufMut as _, Bytes};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};

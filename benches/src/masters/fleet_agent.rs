@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::mesos::{TaskState, task_status};
-use allotment_proto::partial_table::ExtendedAgentMessage;
-use allotment_proto::{allot, convert, mesos};
+use allotment_proto::{convert, mesos};
 use allotment_types::{ExponentialBackoff, Resources};
 use bytes::Bytes;
 use prost::Message as _;
@@ -19,7 +19,7 @@ use super::encoded;
 use super::fleet::{BRIEF, FleetCounters};
 use super::observer::{FleetCommand, FleetObserver, FleetTaskKey, SkimmedMessage};
 use super::shared_connection::{LeaderConnection, SharedLeaderLink};
-use super::wire::{FleetAgentStream, NextLeader, framed};
+use super::wire::{FleetAgentStream, NextLeader};
 
 /// The pause after a session, doubled after each failed one.
 const BACK_OFF: Duration = Duration::from_millis(100);
@@ -165,7 +165,7 @@ impl FleetAgent {
                     is_registered = true;
                     if let Some(observer) = &self.observer {
                         if let Some(interest) = observer.network_interest(self.number) {
-                            out.send_data(framed(&ExtendedAgentMessage::from(interest)), false)?;
+                            send(&mut out, AgentMessageKind::NetworkInterest(interest))?;
                         }
                         let report = observer.network_report(self.number);
                         send(&mut out, AgentMessageKind::Network(report))?;

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use allotment_framework_sdk::security::{Credentials, PrincipalKind};
-use allotment_proto::allot;
+use allotment_proto::internal::allot;
 use allotment_proto::session::{HEIR, LEADER, LOST, OF_CLUSTER, SPREAD};
 use allotment_security::dial::Stream;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};

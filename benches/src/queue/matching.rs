@@ -8,11 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use allotment_batch::core::{QueueCore, QueueEffect, QueueInput, QueueSettings, StoredQueue};
-use allotment_batch::submit::{self, LocalSubmitEnvironment};
+use allotment_batch::internal::core::{
+    QueueCore, QueueEffect, QueueInput, QueueSettings, StoredQueue,
+};
+use allotment_batch::internal::submit::{self, LocalSubmitEnvironment};
 use allotment_framework_sdk::api::{Source, TaskState};
 use allotment_framework_sdk::{Call, Offer, Update};
-use allotment_proto::allot::{SandboxSummary, SubmitJobsRequest};
+use allotment_proto::internal::allot::{SandboxSummary, SubmitJobsRequest};
 use allotment_types::{Attribute, AttributeValue, Fixed, Resources, Role, TaskId, Timestamp};
 use anyhow::{Context as _, ensure};
 
@@ -32,7 +34,7 @@ fn queue(jobs_of_kind: usize, now: Timestamp) -> anyhow::Result<QueueCore> {
         container_user: None,
         limits: BTreeMap::new(),
         unreachable_grace: std::time::Duration::ZERO,
-        sharing: allotment_batch::core::sharing::FileSharing::default(),
+        sharing: allotment_batch::internal::core::sharing::FileSharing::default(),
         spool_dir: String::new(),
         maps: Default::default(),
         order: Default::default(),

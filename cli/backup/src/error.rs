@@ -70,7 +70,7 @@ pub enum BackupError {
     #[error("cannot restore the queue in {}: {cause}", directory.display())]
     Queue {
         directory: PathBuf,
-        cause: allotment_batch::store::QueueStoreError,
+        cause: allotment_batch::internal::store::QueueStoreError,
     },
     /// A call to the cluster failed.
     #[error(transparent)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use allotment_master::core::registry::MasterRegistry;
+use allotment_master::internal::core::registry::MasterRegistry;
 
 /// What became of the agents in a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +49,9 @@ pub(crate) fn adapt(
 
 #[cfg(test)]
 mod tests {
-    use allotment_master::core::registry::{AgentRecord, RegistryRecord, StoreChange, StoreRecord};
+    use allotment_master::internal::core::registry::{
+        AgentRecord, RegistryRecord, StoreChange, StoreRecord,
+    };
     use allotment_proto::mesos;
 
     use super::*;

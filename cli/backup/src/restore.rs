@@ -10,10 +10,10 @@ use std::io::{self, BufReader, BufWriter};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use allotment_batch::core::QueueRecord;
-use allotment_batch::store::QueueStore;
+use allotment_batch::internal::core::QueueRecord;
+use allotment_batch::internal::store::QueueStore;
 use allotment_framework_sdk::runtime::replication::FORCE_START_FILE;
-use allotment_master::core::registry::MasterRegistry;
+use allotment_master::internal::core::registry::MasterRegistry;
 
 use crate::cipher::Passphrase;
 use crate::error::BackupError;

@@ -52,7 +52,7 @@ struct BatchArgs {
     unreachable_grace: Duration,
     /// Start jobs in this order: fair-share, fair-share-shortest-first, arrival or shortest-first
     #[arg(long, default_value_t, value_name = "ORDER")]
-    job_order: allotment_batch::core::JobOrder,
+    job_order: allotment_batch::internal::core::JobOrder,
     /// Set the capacity of a shared resource, such as licences, that jobs request with
     /// `concurrency_limits` (repeatable)
     #[arg(long, value_name = "NAME=N", value_parser = limit)]
@@ -75,8 +75,8 @@ fn limit(text: &str) -> Result<(String, u64), String> {
     let (name, amount) = text.split_once('=').ok_or_else(wrong)?;
     let name = name.trim().to_ascii_lowercase();
     let proper = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
-    let amount =
-        allotment_batch::submit::values::positive_amount(amount, 1000.0).ok_or_else(wrong)?;
+    let amount = allotment_batch::internal::submit::values::positive_amount(amount, 1000.0)
+        .ok_or_else(wrong)?;
     if name.is_empty() || !name.chars().all(proper) {
         return Err(wrong());
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_agent::core::Oversubscription;
+use allotment_agent::internal::core::Oversubscription;
 
 use super::{duration, set};
 

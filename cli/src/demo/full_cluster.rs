@@ -2,6 +2,7 @@
 //!
 //! The jobs only sleep and the demo's agents have fixed sizes, so the machine's size is irrelevant.
 
+use allotment_batch::internal::client::QueueCalls as _;
 use allotment_proto::allot::{AgentView, ListAgentsRequest, ListJobsRequest};
 use anyhow::{Context as _, ensure};
 
@@ -74,8 +75,8 @@ async fn count_waiting(demo: &DemoRun) -> anyhow::Result<usize> {
         states: vec!["idle".to_owned()],
         ..Default::default()
     };
-    let mut batch = crate::queue::connect(&demo.ctx).await?;
-    Ok(batch.client.list_jobs(request).await?.get_ref().jobs.len())
+    let batch = crate::queue::connect(&demo.ctx).await?;
+    Ok(batch.queue().list_jobs(request).await?.get_ref().jobs.len())
 }
 
 fn write_files(demo: &DemoRun) -> anyhow::Result<()> {

@@ -7,8 +7,8 @@ use std::time::Duration;
 use allotment_operator::ingress::configure;
 use allotment_operator::secret;
 use allotment_routes::ACME_BINDING_SECRET;
+use allotment_routes::internal::wire::{AcmeSettings, IngressGroup, IngressSettings, IngressView};
 use allotment_routes::route::DEFAULT_GROUP;
-use allotment_routes::wire::{AcmeSettings, IngressGroup, IngressSettings, IngressView};
 use allotment_types::Fixed;
 
 use crate::components::duration;

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use allotment_batch::client::account::{all, set};
+use allotment_batch::internal::client::account::{all, set};
 use allotment_proto::allot::{AccountView, SetAccountRequest};
 
 use super::connect;

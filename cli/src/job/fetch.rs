@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use allotment_batch::client::fetch::{FetchReport, FetchScope, fetch, take_notes};
-use allotment_batch::client::{BatchConnection, Connect as _};
+use allotment_batch::internal::client::QueueCalls as _;
+use allotment_batch::internal::client::fetch::{FetchReport, FetchScope, fetch, take_notes};
+use allotment_batch::internal::client::{BatchConnection, Connect as _};
 use allotment_proto::allot::{JobSelection, WaitJobsRequest};
 use serde_json::json;
 
@@ -64,7 +65,7 @@ async fn count_unfinished(
     let selection = selection.clone();
     let first = async {
         batch
-            .client
+            .queue()
             .wait_jobs(WaitJobsRequest { selection })
             .await?
             .into_inner()

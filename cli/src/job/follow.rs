@@ -3,9 +3,10 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_batch::client::failover::Reconnection;
-use allotment_batch::client::summaries::resuming;
-use allotment_batch::client::{BatchConnection, Connect as _};
+use allotment_batch::internal::client::QueueCalls as _;
+use allotment_batch::internal::client::failover::Reconnection;
+use allotment_batch::internal::client::summaries::resuming;
+use allotment_batch::internal::client::{BatchConnection, Connect as _};
 use allotment_proto::allot::{JobSelection, ListJobsRequest, WaitJobsRequest};
 use serde_json::{Value, json};
 
@@ -84,7 +85,7 @@ async fn follow_leader(
     reconnection: &mut Reconnection,
 ) -> anyhow::Result<(u64, u64, u64)> {
     let selection = request.selection.clone();
-    let answer = batch.client.wait_jobs(request).await;
+    let answer = batch.queue().wait_jobs(request).await;
     let mut events = answer.map_err(|s| batch.call_error(&s))?.into_inner();
     *reconnection = Reconnection::default();
     let (mut total, mut ended, mut failed) = (0u64, 0u64, 0u64);
@@ -142,14 +143,14 @@ async fn only_held(
         limit: Some(1),
         ..Default::default()
     };
-    let answer = batch.client.list_jobs(request.clone()).await;
+    let answer = batch.queue().list_jobs(request.clone()).await;
     let active = answer.map_err(|s| batch.call_error(&s))?.into_inner().jobs;
     if !active.is_empty() {
         return Ok(Vec::new());
     }
     request.states = vec!["held".to_owned()];
     request.limit = None;
-    let answer = batch.client.list_jobs(request).await;
+    let answer = batch.queue().list_jobs(request).await;
     let page = answer.map_err(|s| batch.call_error(&s))?.into_inner();
     let Some(first) = page.jobs.first() else {
         return Ok(Vec::new());

@@ -2,9 +2,10 @@
 
 use std::process::ExitCode;
 
-use allotment_batch::client::history::HistoryJobRequest;
-use allotment_batch::client::parse_job;
-use allotment_proto::allot::{
+use allotment_batch::internal::client::QueueCalls as _;
+use allotment_batch::internal::client::history::HistoryJobRequest;
+use allotment_batch::internal::client::parse_job;
+use allotment_proto::internal::allot::{
     JobClusterView, JobView, ListClustersRequest, ListHistoryRequest, ListJobsRequest,
     ShowJobRequest,
 };
@@ -32,10 +33,10 @@ pub(super) struct JobListArgs {
 }
 
 pub(super) async fn list(ctx: &CliContext, args: JobListArgs) -> anyhow::Result<ExitCode> {
-    let mut batch = connect(ctx).await?;
+    let batch = connect(ctx).await?;
     if args.jobs.is_empty() && !args.all && args.state.is_empty() {
         output::listing(ctx.output, args.watch, async || {
-            let answer = batch.client.list_clusters(ListClustersRequest {}).await;
+            let answer = batch.queue().list_clusters(ListClustersRequest {}).await;
             Ok(answer
                 .map_err(|s| batch.call_error(&s))?
                 .into_inner()
@@ -54,13 +55,13 @@ pub(super) async fn list(ctx: &CliContext, args: JobListArgs) -> anyhow::Result<
         };
         let mut jobs: Vec<JobView> = Vec::new();
         loop {
-            let answer = batch.client.list_jobs(request.clone()).await;
+            let answer = batch.queue().list_jobs(request.clone()).await;
             let page = answer.map_err(|s| batch.call_error(&s))?.into_inner();
             jobs.extend(page.jobs);
             let last = jobs.last().map(|job| (job.cluster, job.proc));
             match last {
                 Some((cluster, proc)) if page.more => {
-                    request.after = Some(allotment_proto::allot::JobId { cluster, proc });
+                    request.after = Some(allotment_proto::internal::allot::JobId { cluster, proc });
                 }
                 _ => return Ok(jobs),
             }
@@ -72,8 +73,8 @@ pub(super) async fn list(ctx: &CliContext, args: JobListArgs) -> anyhow::Result<
 
 /// The job clusters, for `allot ps`.
 pub(crate) async fn work(ctx: &CliContext) -> anyhow::Result<Vec<WorkItem>> {
-    let mut batch = connect(ctx).await?;
-    let answer = batch.client.list_clusters(ListClustersRequest {}).await;
+    let batch = connect(ctx).await?;
+    let answer = batch.queue().list_clusters(ListClustersRequest {}).await;
     let clusters = answer
         .map_err(|s| batch.call_error(&s))?
         .into_inner()
@@ -102,7 +103,7 @@ pub(super) async fn history(
     limit: u32,
     watch: WatchArgs,
 ) -> anyhow::Result<ExitCode> {
-    let mut batch = connect(ctx).await?;
+    let batch = connect(ctx).await?;
     let chosen = selection(jobs)?;
     let chosen = (!jobs.is_empty()).then_some(chosen);
     output::listing(ctx.output, watch, async || {
@@ -115,7 +116,7 @@ pub(super) async fn history(
         loop {
             let left = (limit as usize).saturating_sub(jobs.len());
             request.limit = Some(u32::try_from(left.max(1)).unwrap_or(u32::MAX));
-            let answer = batch.client.list_history(request.clone()).await;
+            let answer = batch.queue().list_history(request.clone()).await;
             let page = answer.map_err(|s| batch.call_error(&s))?.into_inner();
             jobs.extend(page.jobs.into_iter().map(JobHistoryRow::new).take(left));
             request.before = page.next_before;
@@ -132,8 +133,8 @@ pub(super) async fn show(ctx: &CliContext, job: &str) -> anyhow::Result<ExitCode
     let request = ShowJobRequest {
         job: parse_job(job)?,
     };
-    let mut batch = connect(ctx).await?;
-    let answer = batch.client.show_job(request).await;
+    let batch = connect(ctx).await?;
+    let answer = batch.queue().show_job(request).await;
     let job = answer.map_err(|s| batch.call_error(&s))?.into_inner();
     let or_dash = |text: &str| TableCell::from(if text.is_empty() { "-" } else { text });
     let clock = |at: Option<f64>| at.map_or_else(|| "-".to_owned(), output::format_unix_time);
@@ -145,7 +146,10 @@ pub(super) async fn show(ctx: &CliContext, job: &str) -> anyhow::Result<ExitCode
     if let Some(disk) = job.disk_kib {
         requests += &format!(", {} of disk", output::mib(mib(disk) / 1024.0));
     }
-    let gpus = job.spec.as_deref().map(allotment_batch::submit::spec::gpus);
+    let gpus = job
+        .spec
+        .as_deref()
+        .map(allotment_batch::internal::submit::spec::gpus);
     if let Some(gpus) = gpus.filter(|gpus| !gpus.is_zero()) {
         requests += &format!(", {gpus} gpus");
     }
@@ -153,7 +157,7 @@ pub(super) async fn show(ctx: &CliContext, job: &str) -> anyhow::Result<ExitCode
     if let Some(project) = job
         .spec
         .as_deref()
-        .and_then(allotment_batch::project::JobProject::of)
+        .and_then(allotment_batch::internal::project::of)
     {
         directory += &format!(" (snapshot {:.12})", project.snapshot);
     }

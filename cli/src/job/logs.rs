@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_batch::client::summaries::resuming;
-use allotment_batch::client::{BatchConnection, Connect as _, parse};
+use allotment_batch::internal::client::QueueCalls as _;
+use allotment_batch::internal::client::summaries::resuming;
+use allotment_batch::internal::client::{BatchConnection, Connect as _, parse};
 use allotment_batch::summary::{JobPhase, JobReference, JobRow, SummaryRequest, WaitCause};
 use allotment_proto::allot::{JobId, ReadJobLogRequest, ShowJobRequest};
 
@@ -59,7 +60,7 @@ pub(crate) async fn logs(ctx: &CliContext, job: &str, args: LogArgs) -> anyhow::
 
 /// Selects stdout alone if both streams go to one file, which would otherwise be printed twice.
 async fn streams_of(batch: &BatchConnection, job: JobId, args: LogArgs) -> anyhow::Result<LogArgs> {
-    let view = batch.client.clone().show_job(ShowJobRequest { job }).await;
+    let view = batch.queue().show_job(ShowJobRequest { job }).await;
     let view = view.map_err(|s| batch.call_error(&s))?;
     Ok(args.with_stdout(args.stdout || has_one_log(view.get_ref())))
 }
@@ -75,7 +76,7 @@ async fn read(
         stderr,
         follow,
     };
-    let answer = batch.client.clone().read_job_log(request).await;
+    let answer = batch.queue().read_job_log(request).await;
     let mut chunks = answer.map_err(|s| batch.call_error(&s))?.into_inner();
     while let Some(chunk) = chunks.message().await.map_err(|s| batch.call_error(&s))? {
         sink(&chunk.data)?;

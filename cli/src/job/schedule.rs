@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use allotment_batch::command_job::CommandJob;
+use allotment_batch::internal::command_job::CommandJob;
 use allotment_batch::schedule_api::{self, ScheduleDefinition, ScheduleRunView, ScheduleView};
 use allotment_framework_sdk::schedule::Timetable;
 use hyper::Method;

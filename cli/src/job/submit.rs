@@ -5,14 +5,16 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_batch::client::submit::{SubmitFileSource, expand, submit_cluster, submit_file};
-use allotment_batch::command_job::{self, CommandJob};
-use allotment_batch::job_options::array::ArrayRequest;
-use allotment_batch::job_options::dependency::Dependencies;
-use allotment_batch::job_options::{self, DEPENDENCIES, REMOVE_IF_UNSATISFIABLE};
-use allotment_batch::project::JobProject;
-use allotment_batch::submit::spec::PROC_PLACEHOLDER;
-use allotment_batch::submit::{self, SubmissionForm};
+use allotment_batch::internal::client::submit::{
+    SubmitFileSource, expand, submit_cluster, submit_file,
+};
+use allotment_batch::internal::command_job::{self, CommandJob};
+use allotment_batch::internal::job_options::array::ArrayRequest;
+use allotment_batch::internal::job_options::dependency::Dependencies;
+use allotment_batch::internal::job_options::{self};
+use allotment_batch::internal::project::JobProject;
+use allotment_batch::internal::submit::spec::PROC_PLACEHOLDER;
+use allotment_batch::internal::submit::{self, SubmissionForm};
 use allotment_proto::allot::{SubmittedCluster, WaitJobsRequest};
 use allotment_types::{Fixed, Role};
 use anyhow::Context as _;
@@ -164,15 +166,17 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
         (job.env).insert("ALLOT_ARRAY_INDEX".to_owned(), PROC_PLACEHOLDER.to_owned());
     }
     let describe = |job: &CommandJob| {
-        let cluster = job.clone().into_submission(owner.clone());
+        let cluster =
+            allotment_batch::internal::command_job::submission(job.clone(), owner.clone());
         let mut cluster = cluster.map_err(|error| CliError::Usage(format!("--{error}")))?;
         if let Some(array) = &args.array {
-            array.apply(&mut cluster);
+            job_options::array::apply(array, &mut cluster);
             cluster.template.numbered = Some(true);
         }
         if let Some(all) = &args.dependency {
-            job_options::set(&mut cluster.template, DEPENDENCIES, all.to_string());
-            job_options::set(&mut cluster.template, REMOVE_IF_UNSATISFIABLE, true);
+            let options = job_options::of_mut(&mut cluster.template);
+            options.dependencies = Some(all.to_string());
+            options.remove_if_unsatisfiable = Some(true);
         }
         anyhow::Ok(cluster)
     };

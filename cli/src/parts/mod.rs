@@ -65,7 +65,7 @@ pub(crate) static PARTS: [OptionalPart; 7] = [
         slurm,
         "slurm",
         commands: &["install-slurm"],
-        internal_command: Some(allotment_batch::job_options::slurm::NODE_COMMAND),
+        internal_command: Some(allotment_batch::internal::job_options::slurm::NODE_COMMAND),
         executables: &[
             "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "seff", "sinfo", "squeue",
             "srun", "sshare",

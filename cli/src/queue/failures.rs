@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_batch::client::BatchConnection;
+use allotment_batch::internal::client::BatchConnection;
+use allotment_batch::internal::client::QueueCalls as _;
 use allotment_batch::summary::{JobPhase, JobReference, SummaryRequest};
-use allotment_proto::allot::{
+use allotment_proto::internal::allot::{
     JobId, JobSelection, JobView, ListJobsRequest, ReadJobLogRequest, ShowJobRequest,
 };
 use futures_util::{StreamExt as _, stream};
@@ -91,7 +92,7 @@ async fn try_gather(
         states: vec!["held".to_owned()],
         ..ListJobsRequest::default()
     };
-    let held = batch.client.clone().list_jobs(request).await;
+    let held = batch.queue().list_jobs(request).await;
     let held = held.map_err(|s| batch.call_error(&s))?.into_inner();
     found.n_held = held.jobs.len();
     jobs.extend(held.jobs.into_iter().map(held_job));
@@ -144,7 +145,7 @@ async fn add_stderr(batch: &BatchConnection, jobs: &mut [FailedJob]) {
 }
 
 async fn read_tail(batch: &BatchConnection, job: JobId) -> Result<Vec<String>, Status> {
-    let mut client = batch.client.clone();
+    let mut client = batch.queue();
     let stderr = !has_one_log(client.show_job(ShowJobRequest { job }).await?.get_ref());
     let request = ReadJobLogRequest {
         job,

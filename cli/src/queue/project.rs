@@ -5,7 +5,7 @@ use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use allotment_batch::client::projects::upload;
+use allotment_batch::internal::client::projects::upload;
 use allotment_projects::choice::{ProjectChoice, ProjectRequest};
 use allotment_projects::command::NamedPaths;
 use allotment_projects::format_size;

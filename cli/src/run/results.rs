@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::time::Duration;
 
-use allotment_batch::project::ProjectResults;
+use allotment_batch::internal::project::ProjectResults;
 use allotment_framework_sdk::sandbox::{SandboxesError, Window};
 use allotment_framework_sdk::{Sandboxes, Update};
 use allotment_projects::delivery::{ResultOrigin, deliver};

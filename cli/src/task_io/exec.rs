@@ -3,8 +3,8 @@
 use std::io::Read as _;
 use std::time::Duration;
 
-use allotment_batch::client::interactive::InterruptSignals;
 use allotment_batch::condor::TaskCommand;
+use allotment_batch::internal::client::interactive::InterruptSignals;
 use allotment_proto::allot::containers_client::ContainersClient;
 use allotment_proto::allot::exec_input::Input;
 use allotment_proto::allot::exec_output::Output;

@@ -24,6 +24,27 @@ class Clients(FunctionsTest):
     def call(self, expression, name="f"):
         return json.load(self.client.invoke(FunctionName=name, Payload=json.dumps(expression))["Payload"])
 
+    def test_worker_options_are_a_tag_only_for_clients_of_format_1(self):
+        arn = self.create(Tags={"allot:workers": '{"idle_millis": 5}', "a": "1"})["FunctionArn"]
+        self.client.tag_resource(Resource=arn, Tags={"b": "2"})
+        self.assertEqual(self.client.list_tags(Resource=arn)["Tags"], {"a": "1", "b": "2"})
+        login = base64.b64encode(f"daemon:{self.cluster.allot('user', 'password', 'daemon')}".encode())
+
+        def read(path):
+            return json.loads(self.http(f"{URL}/v1/functions{path}", None, {"Authorization": b"Basic " + login})[2])
+
+        old, new = read("/f")["definition"], read("/f?format=2")["definition"]
+        self.assertEqual([read(path)[0]["definition"] for path in ["", "?format=2"]], [old, new])
+        self.assertEqual(self.alpha.show("f")["definition"], new)
+        options = new.pop("worker_options")
+        self.assertEqual(options["idle_millis"], 5)
+        self.assertEqual(json.loads(old["tags"].pop("allot:workers")), options)
+        self.assertEqual(old, new)
+
+        self.assert_rejects(INVALID, "malformed", self.client.tag_resource, Resource=arn, Tags={"allot:workers": "x"})
+        self.client.untag_resource(Resource=arn, TagKeys=["allot:workers"])
+        self.assertEqual(self.alpha.show("f")["definition"], new)
+
     def test_boto3_creates_updates_invokes_and_deletes(self):
         client = self.client
         arn = self.create(Environment={"Variables": {"A": "1 '$(x)' é"}})["FunctionArn"]

@@ -6,7 +6,7 @@ use allotment_framework_sdk::Timestamp;
 use allotment_proto::allot::NetworkServiceView;
 use allotment_routes::PREVIEW_METADATA;
 use allotment_routes::explain::{self, RequestTarget, RoutingOutcome};
-use allotment_routes::wire::ingress_client::IngressClient;
+use allotment_routes::internal::wire::ingress_client::IngressClient;
 use allotment_routes::wire::{
     AccessLog, AccessLogRequest, ConfigureIngressRequest, GetIngressRequest, IngressSettings,
     IngressView, RouteView,

@@ -15,6 +15,11 @@ pub mod cache;
 pub mod checkout;
 pub mod choice;
 pub mod command;
+#[cfg_attr(
+    clippy,
+    deprecated = "only for released programs; use `Offer::has_feature`"
+)]
+mod compat;
 pub mod delivery;
 pub mod digest;
 mod files;

@@ -1,31 +1,21 @@
 //! What a framework and an agent exchange about a task's project.
+//!
+//! The agent needs the feature `projects`.
 
 use serde::{Deserialize, Serialize};
 
+#[cfg_attr(clippy, expect(deprecated, reason = "the released paths"))]
+pub use crate::compat::task::{PLATFORM_ATTRIBUTE, PLATFORM_FACT, is_supported_by};
 use crate::files::is_enclosed;
 
 /// The environment variable with a task's [`ProjectGrant`]. The agent removes it.
 pub const GRANT_VARIABLE: &str = "ALLOT_PROJECT_GRANT";
-/// The attribute that describes an agent's software, as `key=value` pairs between commas.
-pub const PLATFORM_ATTRIBUTE: &str = "allot.platform";
-/// The pair with which an agent says that it knows [`GRANT_VARIABLE`].
-pub const PLATFORM_FACT: (&str, &str) = ("projects", "1");
 /// The project's directory in the sandbox.
 pub const PROJECT_DIRECTORY: &str = "project";
 /// The manifest in the sandbox. It stays there only if the results could not be collected.
 pub const MANIFEST_FILE: &str = ".allot.project";
 /// The archive of results in the sandbox. It is missing if the task has changed nothing.
 pub const RESULTS_FILE: &str = ".allot.results";
-
-/// Whether an agent with this [`PLATFORM_ATTRIBUTE`] provides projects.
-pub fn is_supported_by(platform: Option<&str>) -> bool {
-    has_fact(platform, PLATFORM_FACT)
-}
-
-pub(crate) fn has_fact(platform: Option<&str>, fact: (&str, &str)) -> bool {
-    let mut facts = platform.unwrap_or_default().split(',');
-    facts.any(|it| it.split_once('=') == Some(fact))
-}
 
 /// Whether a command can start in this directory of its project. The top is the empty path.
 pub fn is_valid_start(path: &str) -> bool {

@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
-use allotment_agent::core::shared::SharedVolumeCommand;
-use allotment_agent::core::{
+use allotment_agent::internal::core::shared::SharedVolumeCommand;
+use allotment_agent::internal::core::{
     AgentCore, AgentCoreSettings, AgentEffect, AgentInput, Checkpoint, ContainerOutcome, Record,
 };
-use allotment_master::core::MasterInput;
-use allotment_proto::allot::{self, agent_message, master_message};
+use allotment_master::internal::core::MasterInput;
+use allotment_proto::internal::allot::{self, agent_message, master_message};
 use allotment_proto::mesos::agent_info::Feature;
 use allotment_types::{AgentId, Timestamp};
 
@@ -242,11 +242,8 @@ impl VirtualAgent {
             use Feature::{Groups, ResizeVolume, Startup, Wrapper};
             let features = [Startup, ResizeVolume, Groups, Wrapper];
             register.agent.features.extend(features.map(i32::from));
-            use allotment_proto::features::{GROUP_CONTROL_NUMBER, JOB_NODE_NUMBER};
-            register
-                .agent
-                .features
-                .extend([GROUP_CONTROL_NUMBER, JOB_NODE_NUMBER]);
+            use allotment_proto::internal::allot::AgentFeature::{GroupControl, JobNode};
+            (register.agent.features).extend([GroupControl, JobNode].map(i32::from));
         }
         if let Some((connection, _)) = self.connection {
             let conn = connection.id;

@@ -1,6 +1,6 @@
 //! The settings of an agent that a test adds.
 
-use allotment_agent::core::{AgentCoreSettings, ExecutorSettings, ExitPolicy, LogBound};
+use allotment_agent::internal::core::{AgentCoreSettings, ExecutorSettings, ExitPolicy, LogBound};
 use allotment_proto::attributes::Attributes;
 use allotment_types::{Resources, Timestamp};
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use allotment_agent::core::{
+use allotment_agent::internal::core::{
     AgentInput, CheckKind, CheckProbe, CheckProbeResult, ContainerId, ContainerLaunch,
     ContainerOutcome,
 };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::runtime::{Action, Failure, Framework, InputOf, RequestId};
 use allotment_framework_sdk::{Call, ExecutorData, Extras, Timestamp};
-use allotment_master::core::{MasterReply, MasterRequest};
+use allotment_master::internal::core::{MasterReply, MasterRequest};
 use allotment_proto::allot::{AgentView, DemandView, RoleView};
 
 use crate::LaunchedTask;

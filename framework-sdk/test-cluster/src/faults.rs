@@ -158,7 +158,7 @@ impl TestCluster {
     pub fn stop_agent(&mut self, hostname: &str) {
         let (index, stop) = (
             self.agent_index(hostname),
-            allotment_agent::core::AgentInput::Stop,
+            allotment_agent::internal::core::AgentInput::Stop,
         );
         self.agents[index].step(stop, &mut self.network, &mut self.tasks);
     }

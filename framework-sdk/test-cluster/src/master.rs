@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use allotment_allocator::ModuleConstructor;
-use allotment_master::core::registry::MasterRegistry;
-use allotment_master::core::{
+use allotment_master::internal::core::registry::MasterRegistry;
+use allotment_master::internal::core::{
     CoreConfig, CoreRequestId, DetectionConfig, MasterCore, MasterEffect, MasterInput, MasterReply,
     MasterRequest, MasterRequestError,
 };

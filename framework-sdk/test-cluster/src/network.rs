@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_master::core::{ConnId, MasterInput};
-use allotment_proto::{allot, scheduler};
+use allotment_master::internal::core::{ConnId, MasterInput};
+use allotment_proto::internal::allot;
+use allotment_proto::scheduler;
 use allotment_types::{Random, Timestamp};
 
 /// 2027-01-15 08:00 UTC. Frameworks compute dates, and subtract from the current time.

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use allotment_master::core::{MasterReply, MasterRequest, MasterRequestError, StoredLimits};
+use allotment_master::internal::core::{
+    MasterReply, MasterRequest, MasterRequestError, StoredLimits,
+};
 use allotment_proto::allot::set_agent_request::Activity;
 use allotment_proto::allot::{self, AgentView, FrameworkView, TaskView};
 use allotment_proto::convert::amounts_view;

@@ -1,6 +1,6 @@
 //! Lets a test decide the order of offers and container events, and assert between them.
 
-use allotment_agent::core::AgentInput;
+use allotment_agent::internal::core::AgentInput;
 use allotment_types::TaskId;
 
 use crate::network::VirtualPeer;

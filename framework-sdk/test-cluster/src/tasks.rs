@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use allotment_proto::{allot, convert, mesos};
+use allotment_proto::internal::allot;
+use allotment_proto::{convert, mesos};
 use allotment_types::{FrameworkId, Resources, TaskId, Timestamp};
 
 use crate::TestCluster;

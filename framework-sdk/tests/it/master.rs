@@ -6,7 +6,7 @@ use allotment_framework_sdk::api::TaskState;
 use allotment_framework_sdk::{
     Command, Config, Event, Expected, Scheduler, Store, StoreError, StoreOp, SubscriptionEnd, Task,
 };
-use allotment_proto::allot::master_message;
+use allotment_proto::internal::allot::master_message;
 use allotment_types::FrameworkId;
 
 fn port(master: &allotment_master::RunningMaster) -> u16 {

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use allotment_classads::AdValue;
 use allotment_framework_sdk::wants::{Constraint, Predicate, Selector};
-use allotment_proto::allot::{
+use allotment_proto::internal::allot::{
     ClusterSubmission, FileTransfer, JobContainer, JobSpec, JobVariable, JobVariables, ProcRun,
     StringList,
 };
 use allotment_types::Fixed;
 use serde::{Deserialize, Serialize};
 
-use crate::job_options;
-use crate::project::{self, JobProject};
-use crate::submit::spec;
+use crate::internal::job_options;
+use crate::internal::project::JobProject;
+use crate::internal::submit::spec;
 
 /// A command with its resources and files. Paths are absolute.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -118,82 +118,83 @@ pub fn accounting_group(role: &str, owner: &str) -> String {
     format!("{}.{}", role.replace('/', "."), owner.replace('.', "_"))
 }
 
-impl CommandJob {
-    /// The cluster of `owner` that runs it.
-    ///
-    /// # Errors
-    /// An amount is out of range.
-    pub fn into_submission(mut self, owner: String) -> Result<ClusterSubmission, CommandJobError> {
-        if let Some(cpus) = self.cpus.filter(|cpus| !(0.001..=1e6).contains(cpus)) {
-            return Err(CommandJobError::Cpus(cpus));
-        }
-        let cpus = self.cpus.and_then(|cpus| Fixed::from_f64(cpus).ok());
-        let project = self.uris.pop_if(|it| JobProject::from_uri(it).is_some());
-        let mut words = self.command.into_iter();
-        let variables = self.env.into_iter();
-        let variables = Vec::from_iter(variables.map(|(name, value)| JobVariable { name, value }));
-        let mut template = JobSpec {
-            executable: words.next(),
-            arguments: Some(StringList {
-                items: words.collect(),
-            }),
-            environment: (!variables.is_empty()).then_some(JobVariables { items: variables }),
-            transfer_executable: Some(false),
-            transfer_input: (!self.uris.is_empty()).then_some(StringList { items: self.uris }),
-            initial_dir: self.directory,
-            output: self.stdout,
-            error: self.stderr,
-            log: self.log,
-            container: self.image.map(|image| JobContainer {
-                image,
-                always_pull: Some(self.force_pull),
-                ..JobContainer::default()
-            }),
-            cpus_milli: cpus.map(Fixed::thousandths),
-            memory_mib: self.mem,
-            max_retries: self.retries,
-            accounting_group: self.accounting_group,
-            runtime_seconds: self.run_time.map(u64::from),
-            requirements: self.requirements,
-            ..JobSpec::default()
-        };
-        if let Some(seconds) = self.time_limit {
-            job_options::set(&mut template, job_options::TIME_LIMIT, seconds);
-        }
-        if let Some(uri) = project {
-            job_options::set(&mut template, project::POLICY, uri);
-            template.set_file_transfer(FileTransfer::Yes);
-        }
-        match self.workdir {
-            Some(path) if template.container.is_some() => {
-                job_options::set(&mut template, job_options::CONTAINER_WORKDIR, path);
-            }
-            Some(path) => {
-                template.initial_dir = Some(path);
-                template.set_file_transfer(FileTransfer::No);
-            }
-            None => {}
-        }
-        if template.initial_dir.is_none() {
-            // It returns no files, so it needs none of the submitter's paths.
-            template.initial_dir = Some("/".to_owned());
-            template.set_file_transfer(FileTransfer::Yes);
-            template.transfer_output = Some(StringList::default());
-        }
-        if let Some(number) = self.gpus {
-            let gpus = Fixed::from_f64(number).ok();
-            let gpus = gpus.filter(|gpus| allotment_types::gpus::check_gpus(*gpus).is_ok());
-            spec::set_gpus(&mut template, gpus.ok_or(CommandJobError::Gpus(number))?);
-        }
-        let procs = vec![ProcRun {
-            count: self.count.unwrap_or(1),
-            changes: None,
-        }];
-        Ok(ClusterSubmission {
-            owner,
-            template,
-            procs,
-            ..ClusterSubmission::default()
-        })
+/// The cluster of `owner` that runs a command.
+///
+/// # Errors
+/// An amount is out of range.
+pub fn submission(
+    mut job: CommandJob,
+    owner: String,
+) -> Result<ClusterSubmission, CommandJobError> {
+    if let Some(cpus) = job.cpus.filter(|cpus| !(0.001..=1e6).contains(cpus)) {
+        return Err(CommandJobError::Cpus(cpus));
     }
+    let cpus = job.cpus.and_then(|cpus| Fixed::from_f64(cpus).ok());
+    let project = job.uris.pop_if(|it| JobProject::from_uri(it).is_some());
+    let mut words = job.command.into_iter();
+    let variables = job.env.into_iter();
+    let variables = Vec::from_iter(variables.map(|(name, value)| JobVariable { name, value }));
+    let mut template = JobSpec {
+        executable: words.next(),
+        arguments: Some(StringList {
+            items: words.collect(),
+        }),
+        environment: (!variables.is_empty()).then_some(JobVariables { items: variables }),
+        transfer_executable: Some(false),
+        transfer_input: (!job.uris.is_empty()).then_some(StringList { items: job.uris }),
+        initial_dir: job.directory,
+        output: job.stdout,
+        error: job.stderr,
+        log: job.log,
+        container: job.image.map(|image| JobContainer {
+            image,
+            always_pull: Some(job.force_pull),
+            ..JobContainer::default()
+        }),
+        cpus_milli: cpus.map(Fixed::thousandths),
+        memory_mib: job.mem,
+        max_retries: job.retries,
+        accounting_group: job.accounting_group,
+        runtime_seconds: job.run_time.map(u64::from),
+        requirements: job.requirements,
+        ..JobSpec::default()
+    };
+    if job.time_limit.is_some() {
+        job_options::of_mut(&mut template).time_limit_seconds = job.time_limit;
+    }
+    if let Some(project) = project.as_deref().and_then(JobProject::from_uri) {
+        job_options::of_mut(&mut template).project = Some(project.into());
+        template.set_file_transfer(FileTransfer::Yes);
+    }
+    match job.workdir {
+        Some(path) if template.container.is_some() => {
+            job_options::of_mut(&mut template).container_workdir = Some(path);
+        }
+        Some(path) => {
+            template.initial_dir = Some(path);
+            template.set_file_transfer(FileTransfer::No);
+        }
+        None => {}
+    }
+    if template.initial_dir.is_none() {
+        // It returns no files, so it needs none of the submitter's paths.
+        template.initial_dir = Some("/".to_owned());
+        template.set_file_transfer(FileTransfer::Yes);
+        template.transfer_output = Some(StringList::default());
+    }
+    if let Some(number) = job.gpus {
+        let gpus = Fixed::from_f64(number).ok();
+        let gpus = gpus.filter(|gpus| allotment_types::gpus::check_gpus(*gpus).is_ok());
+        spec::set_gpus(&mut template, gpus.ok_or(CommandJobError::Gpus(number))?);
+    }
+    let procs = vec![ProcRun {
+        count: job.count.unwrap_or(1),
+        changes: None,
+    }];
+    Ok(ClusterSubmission {
+        owner,
+        template,
+        procs,
+        ..ClusterSubmission::default()
+    })
 }

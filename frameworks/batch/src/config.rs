@@ -12,7 +12,7 @@ use allotment_framework_sdk::runtime::Launch;
 use allotment_framework_sdk::security::Credentials;
 use allotment_types::Role;
 
-use crate::core::JobOrder;
+use crate::internal::core::JobOrder;
 
 /// How long the masters keep the framework's tasks while it is disconnected. A week, so that no
 /// running job is lost if nobody restarts the process over a weekend.

@@ -5,7 +5,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use allotment_proto::allot::FilePiece;
+use allotment_proto::internal::allot::FilePiece;
 
 /// The maximum number of file bytes in one chunk.
 pub const CHUNK_BYTES_MAX: usize = 1024 * 1024;

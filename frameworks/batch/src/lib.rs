@@ -14,29 +14,44 @@
 //! - `owner`: file access with the permissions of a job's owner.
 //! - [`local_files`]: which machines' files this one sees. [`protocol`]: gRPC metadata.
 //! - [`file_chunks`]: chunked file transfer to and from remote submitters.
+//! - `wire`: the generated messages. `old_form`: their translation for release 0.3.0.
+//! - `compat`: the released API. The product uses the same modules under `internal`.
 
-pub mod client;
-pub mod command_job;
+#[cfg_attr(clippy, deprecated = "only for released programs; use `internal`")]
 mod compat;
 pub mod condor;
 pub mod config;
-pub mod core;
 pub mod dag;
 mod edge;
 pub mod file_chunks;
-pub mod job_options;
 pub mod local_files;
+mod old_form;
 mod owner;
-pub mod project;
-pub mod protocol;
 pub mod schedule_api;
 mod slurm_api;
-pub mod store;
-pub mod submit;
 pub mod summary;
-pub mod table;
+mod wire;
+
+/// The product's own types. They are not offered, and may change in any release.
+#[doc(hidden)]
+#[path = "."]
+pub mod internal {
+    pub mod client;
+    pub mod command_job;
+    pub mod core;
+    pub mod job_options;
+    pub mod project;
+    pub mod protocol;
+    pub mod store;
+    pub mod submit;
+    pub mod table;
+}
 
 pub use allotment_framework_sdk::runtime::{Running, StartError};
+#[cfg_attr(clippy, expect(deprecated, reason = "the released paths"))]
+pub use compat::paths::{
+    client, command_job, core, job_options, project, protocol, store, submit, table,
+};
 pub use config::{BatchConfig, BatchConfigError};
 pub use edge::chirp::{CHIRP_CA_VARIABLE, CHIRP_VARIABLE};
 pub use edge::permissions::USER_HEADER;

@@ -5,12 +5,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use allotment_proto::allot::JobUser;
+use allotment_proto::internal::allot::JobUser;
 use prost::Message as _;
 
-use crate::core::submit_machine::{ClusterPaths, DirectoryIdentity, SubmitMachine};
+use crate::internal::core::submit_machine::{ClusterPaths, DirectoryIdentity, SubmitMachine};
+use crate::internal::store::backlog::LogBacklog;
 use crate::owner::act_as;
-use crate::store::backlog::LogBacklog;
 
 /// The `statfs` types of file systems that several machines mount.
 pub const NETWORK_FILE_SYSTEMS: [u32; 17] = [

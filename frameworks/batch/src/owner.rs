@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use allotment_proto::allot::JobUser;
+use allotment_proto::internal::allot::JobUser;
 use allotment_security::accounts::{self, Account};
 use nix::unistd::geteuid;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};

@@ -7,16 +7,14 @@ use std::path::Path;
 use allotment_projects::delivery::{self, DeliveryError, ResultOrigin};
 use allotment_projects::digest::Digest;
 use allotment_projects::task::{MANIFEST_FILE, RESULTS_FILE, is_valid_start};
-use allotment_proto::allot::{JobSpec, SandboxSummary};
-use bytes::Bytes;
+use allotment_proto::internal::allot::{JobSnapshot, JobSpec, SandboxSummary};
 use rustix::fs::{Mode, OFlags};
-use serde::Serialize;
 
-use crate::core::job::JobKey;
-use crate::job_options;
+use crate::internal::core::job::JobKey;
+use crate::internal::job_options;
+pub use crate::wire::SnapshotView;
+pub(crate) use crate::wire::{ProjectCall, ProjectReply};
 
-/// The policy of a cluster's template that holds its [`JobProject`].
-pub(crate) const POLICY: &str = "ProjectSnapshot";
 pub(crate) const UPLOAD_PATH: &str = "/allot.batch.Projects/Upload";
 pub(crate) const LIST_PATH: &str = "/allot.batch.Projects/List";
 pub(crate) const PRUNE_PATH: &str = "/allot.batch.Projects/Prune";
@@ -48,7 +46,7 @@ impl JobProject {
         }
     }
 
-    /// Its form among the [`uris`](crate::command_job::CommandJob::uris) of a command.
+    /// Its form among the [`uris`](crate::internal::command_job::CommandJob::uris) of a command.
     pub fn to_uri(&self) -> String {
         // Hexadecimal digits need no escapes in a ClassAd, and no macro expands in them.
         format!(
@@ -62,25 +60,39 @@ impl JobProject {
     pub(crate) fn from_uri(uri: &str) -> Option<Self> {
         let (snapshot, rest) = uri.strip_prefix(SCHEME)?.split_once(':')?;
         let (submitted, start) = rest.split_once(':')?;
-        let start = String::from_utf8(hex::decode(start).ok()?)
-            .ok()
-            .filter(|it| is_valid_start(it))?;
-        Some(Self::new(
-            snapshot.parse().ok()?,
-            submitted.parse().ok()?,
-            start,
-        ))
+        Self::parse(&JobSnapshot {
+            id: snapshot.to_owned(),
+            submitted_ns: submitted.parse().ok()?,
+            start: String::from_utf8(hex::decode(start).ok()?).ok()?,
+        })
     }
 
-    /// The project of a cluster with this template.
-    pub fn of(template: &JobSpec) -> Option<Self> {
-        Self::from_uri(&job_options::get::<String>(template, POLICY)?)
+    /// `None` if the digest or the directory is invalid.
+    pub(crate) fn parse(wire: &JobSnapshot) -> Option<Self> {
+        let snapshot = wire.id.parse().ok()?;
+        is_valid_start(&wire.start)
+            .then(|| Self::new(snapshot, wire.submitted_ns, wire.start.clone()))
     }
+}
+
+impl From<JobProject> for JobSnapshot {
+    fn from(project: JobProject) -> Self {
+        Self {
+            id: project.snapshot.to_string(),
+            submitted_ns: project.submitted_ns,
+            start: project.start,
+        }
+    }
+}
+
+/// The project of a cluster with this template.
+pub fn of(template: &JobSpec) -> Option<JobProject> {
+    JobProject::parse(job_options::of(template).project.as_ref()?)
 }
 
 /// Whether a cluster with this template has a project.
 pub(crate) fn is_in(template: &JobSpec) -> bool {
-    job_options::policy_text(template, POLICY).is_some()
+    job_options::of(template).project.is_some()
 }
 
 /// What an agent has left of a task's project.
@@ -121,7 +133,7 @@ impl ResultsArchive {
     pub(crate) fn at(path: &Path) -> Option<Self> {
         let name = path.file_name()?.to_str()?.strip_prefix(ARCHIVE_PREFIX)?;
         let (job, submitted) = name.split_once('-')?;
-        let job = JobKey::from(&crate::client::parse_job(job).ok()?);
+        let job = JobKey::from(&crate::internal::client::parse_job(job).ok()?);
         Some(Self {
             job,
             submitted_ns: submitted.parse().ok()?,
@@ -148,48 +160,4 @@ impl ResultsArchive {
         }
         Ok(())
     }
-}
-
-/// A call about one owner's snapshots. Only an upload has contents.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct ProjectCall {
-    /// It counts only for a caller who may submit jobs for others.
-    #[prost(string, tag = "1")]
-    pub(crate) owner: String,
-    #[prost(bytes = "bytes", repeated, tag = "2")]
-    pub(crate) chunks: Vec<Bytes>,
-    /// The snapshot to store, if all its chunks have arrived.
-    #[prost(bytes = "bytes", optional, tag = "3")]
-    pub(crate) manifest: Option<Bytes>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct ProjectReply {
-    /// The concatenated digests of the chunks that the manifest still needs.
-    #[prost(bytes = "vec", tag = "1")]
-    pub(crate) missing: Vec<u8>,
-    /// The encoded grant, once the snapshot is on every replica.
-    #[prost(string, optional, tag = "2")]
-    pub(crate) grant: Option<String>,
-    /// The snapshots that are stored, or those that were pruned.
-    #[prost(message, repeated, tag = "3")]
-    pub(crate) snapshots: Vec<SnapshotView>,
-}
-
-/// A stored snapshot.
-#[derive(Clone, PartialEq, Serialize, prost::Message)]
-#[non_exhaustive]
-pub struct SnapshotView {
-    #[prost(string, tag = "1")]
-    pub id: String,
-    #[prost(uint64, tag = "2")]
-    pub files: u64,
-    #[prost(uint64, tag = "3")]
-    pub bytes: u64,
-    /// When it was last submitted, in seconds since the Unix epoch.
-    #[prost(int64, tag = "4")]
-    pub submitted: i64,
-    /// Whether an unfinished job or a schedule needs it.
-    #[prost(bool, tag = "5")]
-    pub in_use: bool,
 }

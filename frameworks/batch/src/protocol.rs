@@ -1,12 +1,12 @@
 //! Conventions between the queue and its clients beyond the gRPC messages. An older peer ignores
 //! the metadata.
 
-use allotment_proto::allot::{JobSpec, JobVariable, JobVariables};
+use allotment_proto::internal::allot::{JobSpec, JobVariable, JobVariables};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 /// Request metadata of `SubmitJobs`: the submitter's machine, as a
-/// [`SubmitMachine`](crate::core::submit_machine::SubmitMachine).
+/// [`SubmitMachine`](crate::internal::core::submit_machine::SubmitMachine).
 pub const ORIGIN_HEADER: &str = "allot-origin-bin";
 /// Response metadata of `SubmitJobs`: the events are not in the event log yet, because the leader
 /// cannot reach the submitter's machine.
@@ -64,27 +64,27 @@ pub struct Relocation {
     pub to: String,
 }
 
-impl Relocation {
-    /// The changes for `EditJobs`.
-    pub fn to_changes(&self) -> JobSpec {
-        let hosts = [
-            (RELOCATE_TO, Some(&self.to)),
-            (RELOCATE_FROM, self.from.as_ref()),
-        ];
-        let items = hosts.into_iter().filter_map(|(name, host)| {
-            let (name, value) = (name.to_owned(), host?.clone());
-            Some(JobVariable { name, value })
-        });
-        JobSpec {
-            attributes: Some(JobVariables {
-                items: items.collect(),
-            }),
-            // It is not editable, so an older queue rejects the request.
-            spool: Some(String::new()),
-            ..JobSpec::default()
-        }
+/// The changes with which `EditJobs` declares a relocation.
+pub fn relocation_changes(relocation: &Relocation) -> JobSpec {
+    let hosts = [
+        (RELOCATE_TO, Some(&relocation.to)),
+        (RELOCATE_FROM, relocation.from.as_ref()),
+    ];
+    let items = hosts.into_iter().filter_map(|(name, host)| {
+        let (name, value) = (name.to_owned(), host?.clone());
+        Some(JobVariable { name, value })
+    });
+    JobSpec {
+        attributes: Some(JobVariables {
+            items: items.collect(),
+        }),
+        // It is not editable, so an older queue rejects the request.
+        spool: Some(String::new()),
+        ..JobSpec::default()
     }
+}
 
+impl Relocation {
     /// The relocation that consists of exactly these changes, if there is one.
     pub(crate) fn from_changes(changes: &JobSpec) -> Option<Self> {
         let host = |name: &str| {
@@ -92,6 +92,6 @@ impl Relocation {
             Some(items.find(|item| item.name == name)?.value.clone())
         };
         let (from, to) = (host(RELOCATE_FROM), host(RELOCATE_TO)?);
-        Some(Self { from, to }).filter(|relocation| relocation.to_changes() == *changes)
+        Some(Self { from, to }).filter(|relocation| relocation_changes(relocation) == *changes)
     }
 }

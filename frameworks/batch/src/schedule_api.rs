@@ -4,8 +4,8 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
-use crate::client::failover::describe_machine;
-use crate::command_job::CommandJob;
+use crate::internal::client::failover::describe_machine;
+use crate::internal::command_job::CommandJob;
 
 const NAME_LEN_MAX: usize = 200;
 
@@ -32,7 +32,7 @@ impl ScheduleDefinition {
     /// Says that the job's files are on this machine, which matters to a queue with replicas.
     #[must_use]
     pub fn with_origin(self) -> Self {
-        let cluster = self.job.clone().into_submission(String::new());
+        let cluster = crate::internal::command_job::submission(self.job.clone(), String::new());
         let machine = describe_machine(cluster.ok().as_slice());
         let origin = Some(BASE64_STANDARD.encode(machine.encode_to_vec()));
         Self { origin, ..self }
@@ -118,7 +118,7 @@ pub fn check_name(name: &str) -> Result<(), ScheduleNameError> {
 /// The name is invalid.
 pub fn target(name: &str) -> Result<String, ScheduleNameError> {
     check_name(name)?;
-    let user = crate::client::user();
+    let user = crate::internal::client::user();
     let user: String = user.bytes().map(|byte| format!("%{byte:02X}")).collect();
     Ok(format!("/v1/schedules/{name}?user={user}"))
 }

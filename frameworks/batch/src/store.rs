@@ -31,9 +31,10 @@ use redb::{
     TableDefinition, WriteTransaction,
 };
 
-use crate::core::event_log::TEXT_MAX;
-use crate::core::job::JobKey;
-use crate::core::record::{QueueRecord, StoredQueue};
+use crate::internal::core::event_log::TEXT_MAX;
+use crate::internal::core::job::JobKey;
+use crate::internal::core::record::{QueueRecord, StoredQueue};
+use crate::old_form::OldForm;
 use load::{ACCOUNT_PREFIX, FACTORY_PREFIX, FORMAT, FORMAT_KEY, FORMAT_PLAIN, SCHEDULE_PREFIX};
 use logs::{EventLogFiles, OutboxText, UNKNOWN_OFFSET, restore_text};
 
@@ -356,21 +357,21 @@ impl QueueStore {
                     QueueRecord::Framework(None) => {
                         meta.remove(FRAMEWORK)?;
                     }
-                    QueueRecord::Cluster(id, stored) => {
-                        clusters.insert(id, stored.encode_to_vec().as_slice())?;
+                    QueueRecord::Cluster(id, mut stored) => {
+                        clusters.insert(id, encode(&mut *stored).as_slice())?;
                         live.insert(id, ())?;
                         self.live.insert(id);
                     }
-                    QueueRecord::Factory(id, stored) => {
+                    QueueRecord::Factory(id, mut stored) => {
                         let key = format!("{FACTORY_PREFIX}{id}");
-                        meta.insert(key.as_str(), stored.encode_to_vec().as_slice())?;
+                        meta.insert(key.as_str(), encode(&mut *stored).as_slice())?;
                     }
-                    QueueRecord::Job(key, stored) => {
-                        jobs.insert(pair(key), stored.encode_to_vec().as_slice())?;
+                    QueueRecord::Job(key, mut stored) => {
+                        jobs.insert(pair(key), encode(&mut *stored).as_slice())?;
                     }
-                    QueueRecord::Ended(key, stored) => {
+                    QueueRecord::Ended(key, mut stored) => {
                         jobs.remove(pair(key))?;
-                        history.insert(pair(key), stored.encode_to_vec().as_slice())?;
+                        history.insert(pair(key), encode(&mut *stored).as_slice())?;
                         let is_new = order.insert(stored.sequence, pair(key))?.is_none();
                         self.history_len += u64::from(is_new);
                         if stored.left {
@@ -403,15 +404,15 @@ impl QueueStore {
                     QueueRecord::FailureForgotten(key) => {
                         txn.open_table(FAILURES)?.remove(pair(key))?;
                     }
-                    QueueRecord::Account(name, stored) => {
+                    QueueRecord::Account(name, mut stored) => {
                         let key = format!("{ACCOUNT_PREFIX}{name}");
-                        meta.insert(key.as_str(), stored.encode_to_vec().as_slice())?;
+                        meta.insert(key.as_str(), encode(&mut *stored).as_slice())?;
                     }
                     QueueRecord::Schedule(name, stored) => {
                         let key = format!("{SCHEDULE_PREFIX}{name}");
                         match stored {
-                            Some(stored) => {
-                                meta.insert(&*key, stored.encode_to_vec().as_slice())?
+                            Some(mut stored) => {
+                                meta.insert(&*key, encode(&mut *stored).as_slice())?
                             }
                             None => meta.remove(&*key)?,
                         };
@@ -741,11 +742,19 @@ impl QueueStore {
     }
 }
 
-fn decode<T: prost::Message + Default>(
+fn encode<T: prost::Message + OldForm>(record: &mut T) -> Vec<u8> {
+    record.add_old_form();
+    record.encode_to_vec()
+}
+
+fn decode<T: prost::Message + OldForm + Default>(
     kind: &'static str,
     bytes: &[u8],
 ) -> Result<T, QueueStoreError> {
-    T::decode(bytes).map_err(|source| QueueStoreError::Corrupt { kind, source })
+    let mut record =
+        T::decode(bytes).map_err(|source| QueueStoreError::Corrupt { kind, source })?;
+    record.remove_old_form();
+    Ok(record)
 }
 
 fn pair(key: JobKey) -> (u32, u32) {
@@ -755,9 +764,3 @@ fn pair(key: JobKey) -> (u32, u32) {
 fn key_of((cluster, proc): (u32, u32)) -> JobKey {
     JobKey { cluster, proc }
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{
-    HistoryJob as Past, HistoryReader as Reader, QueueStore as Store, QueueStoreError as StoreError,
-};

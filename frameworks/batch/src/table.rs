@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 
-use allotment_proto::allot::{JobSpec, JobTable};
+use allotment_proto::internal::allot::{JobSpec, JobTable};
 use bytes::Bytes;
 
 /// Starts a placeholder. Unicode reserves both delimiter characters for internal use.
@@ -204,7 +204,3 @@ impl IndexedJobTable {
         })
     }
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{IndexedJobTable as Table, JobTableRow as Row, count_marks as marks};

@@ -11,7 +11,7 @@ use zip::write::SimpleFileOptions;
 use zip::{ZipArchive, ZipWriter};
 
 use crate::bytecode::{BYTECODE, pin_bytecode};
-use crate::detect::{DetectedCodeFiles, runtime_of};
+use crate::internal::detect::{DetectedCodeFiles, runtime_of};
 
 /// The largest archive. Lambda's limit.
 pub const ARCHIVE_LEN_MAX: usize = 50 * 1024 * 1024;

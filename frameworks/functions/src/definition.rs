@@ -1,6 +1,7 @@
 //! Function definitions and their views: the bodies of `/v1/functions`.
 
 mod error;
+mod format;
 mod name;
 mod options;
 
@@ -11,8 +12,10 @@ use allotment_framework_sdk::Role;
 use serde::{Deserialize, Serialize};
 
 pub use self::error::FunctionDefinitionError;
+pub use self::format::{DefinitionFormat, DefinitionFormatError, OPTIONS_TAG};
+pub(crate) use self::format::{options_in_tag, stored};
 pub use self::name::{arn, check_name, parse_reference, qualified_name, short_name};
-pub use self::options::{OPTIONS_TAG, WorkerOptions, WorkerOptionsError};
+pub use self::options::{WorkerOptions, WorkerOptionsError};
 use crate::trigger::Trigger;
 
 /// The largest payload of a synchronous call, and the largest result. Lambda's limit.
@@ -74,6 +77,9 @@ pub struct Definition {
     pub host_tmp: bool,
     /// The most workers at a time: Lambda's reserved concurrency.
     pub workers_max: Option<u32>,
+    /// Where and how the workers run.
+    #[serde(skip_serializing_if = "WorkerOptions::is_default")]
+    pub worker_options: WorkerOptions,
     /// How often a failed asynchronous event is repeated.
     pub retries: u32,
     /// The wait before the first retry. It doubles for each further one.
@@ -128,6 +134,7 @@ impl Default for Definition {
             environment: BTreeMap::new(),
             host_tmp: false,
             workers_max: None,
+            worker_options: WorkerOptions::default(),
             retries: 2,
             retry_delay_secs: 60,
             event_age_max_secs: 21_600,
@@ -149,6 +156,7 @@ pub struct FunctionView {
     #[serde(default)]
     pub unique_name: String,
     /// Without the environment and the inputs of schedules, unless the caller may change it.
+    #[serde(deserialize_with = "stored::deserialize")]
     pub definition: Definition,
     /// Changes with every update.
     pub revision: u64,
@@ -228,7 +236,8 @@ impl Definition {
             || self.triggers.iter().any(is_in_tmp)
     }
 
-    /// Checks everything that does not depend on the cluster.
+    /// Checks everything that does not depend on the cluster, except for the worker options, which
+    /// [`DefinitionFormat::accept`] checks.
     ///
     /// # Errors
     /// The first invalid value, and the valid ones.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::definition::Definition;
+use crate::internal::definition::Definition;
 use crate::runtimes::is_built_in;
 
 /// The names that Lambda's examples use. They win over other functions that take an `event`.
@@ -154,10 +154,6 @@ pub fn complete(
     }
     Ok(())
 }
-
-// Release 0.1.0 has this name.
-#[doc(hidden)]
-pub use self::DetectedCodeFiles as Files;
 
 #[cfg(test)]
 mod tests {

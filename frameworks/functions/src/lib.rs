@@ -16,21 +16,34 @@ pub mod archive;
 mod bytecode;
 #[cfg(test)]
 mod cluster_tests;
-pub mod core;
-pub mod definition;
-pub mod detect;
+#[cfg_attr(clippy, deprecated = "only for released programs; use `internal`")]
+mod compat;
 mod edge;
 pub mod executor;
 mod gateway;
 pub mod job;
 pub mod link;
 pub mod map;
+#[cfg(test)]
+mod released_tests;
 mod replacement;
 pub mod runtimes;
 pub mod s3;
 pub mod trigger;
+mod wire;
 pub mod worker;
 
+/// The product's own types. They are not offered, and may change in any release.
+#[doc(hidden)]
+#[path = "."]
+pub mod internal {
+    pub mod core;
+    pub mod definition;
+    pub mod detect;
+}
+
+#[cfg_attr(clippy, expect(deprecated, reason = "the released paths"))]
+pub use compat::paths::{core, definition, detect};
 pub use edge::{DESCRIPTOR, FunctionsConfig, HTTP_PORTS, IDLE_TIMEOUT, LogPage, PORT, start};
 
 // Release 0.1.0 has this name.

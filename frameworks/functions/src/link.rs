@@ -1,6 +1,7 @@
 //! The stream between the framework and a worker, or the client of a map.
 //!
 //! It is one HTTP request whose body and response both consist of frames, each after its length.
+//! The messages are in `proto/allot/functions/link.proto`.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::job::JobExit;
+pub use crate::wire::{CallItem, CallOutcome, CommandInput, LinkFrame, MapFunctionStatus};
 
 /// A sender starts a new frame after this many bytes of payloads.
 pub(crate) const BATCH_LEN: usize = 1024 * 1024;
@@ -23,113 +24,6 @@ pub(crate) const BATCH_LEN: usize = 1024 * 1024;
 const FRAME_LEN_MAX: usize = 8 * 1024 * 1024;
 /// A response timeout, far longer than a healthy framework needs.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(15);
-
-/// One message, in either direction.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct LinkFrame {
-    /// Work. A worker gets its next batch only after it has answered or returned the last.
-    #[prost(message, repeated, tag = "1")]
-    pub items: Vec<CallItem>,
-    /// Results. A worker sends them in the order of its batch.
-    #[prost(message, repeated, tag = "2")]
-    pub outcomes: Vec<CallOutcome>,
-    /// From a worker: how many items at the end of its batch it will not start. From an executor:
-    /// how many calls it has yet to send.
-    #[prost(uint64, tag = "3")]
-    pub returned: u64,
-    /// From a worker: how long the outcomes took together.
-    #[prost(uint64, tag = "4")]
-    pub micros: u64,
-    /// From a worker: whole lines of output.
-    #[prost(bytes = "bytes", tag = "5")]
-    pub log: Bytes,
-    /// From a worker: its runtime has started.
-    #[prost(bool, tag = "6")]
-    pub is_ready: bool,
-    /// From a worker: it was asked to stop, and starts nothing more. To an executor's worker: it
-    /// must make way.
-    #[prost(bool, tag = "7")]
-    pub is_leaving: bool,
-    /// Why the worker or the map cannot continue.
-    #[prost(string, optional, tag = "8")]
-    pub error: Option<String>,
-    /// To a map, once a second.
-    #[prost(message, optional, tag = "9")]
-    pub status: Option<MapFunctionStatus>,
-    /// To a worker: it may send the next part of a result.
-    #[prost(bool, tag = "10")]
-    pub may_continue: bool,
-    /// From a map: start no further item. To a map: those that had started have finished.
-    #[prost(bool, tag = "11")]
-    pub is_draining: bool,
-}
-
-/// One call.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct CallItem {
-    /// Its position in a map.
-    #[prost(uint64, tag = "1")]
-    pub index: u64,
-    #[prost(bytes = "bytes", tag = "2")]
-    pub payload: Bytes,
-    /// Empty for the items of a map, which get no START and REPORT lines.
-    #[prost(string, tag = "3")]
-    pub request_id: String,
-    /// The caller's JSON for `context.client_context`.
-    #[prost(string, tag = "4")]
-    pub client_context: String,
-    /// Its result may have any size, and come in parts.
-    #[prost(bool, tag = "5")]
-    pub may_stream: bool,
-}
-
-/// The result of one call.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct CallOutcome {
-    /// Its position in a map.
-    #[prost(uint64, tag = "1")]
-    pub index: u64,
-    /// The result, or Lambda's error object.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub payload: Bytes,
-    /// Whether the payload is an error.
-    #[prost(bool, tag = "3")]
-    pub is_error: bool,
-    /// The end of a call's log, or of a command's stderr.
-    #[prost(bytes = "bytes", tag = "4")]
-    pub log: Bytes,
-    /// The payload is a part of the result, and the call continues.
-    #[prost(bool, tag = "5")]
-    pub has_more: bool,
-    /// The size of the parts before this one. Each attempt starts at 0.
-    #[prost(uint64, tag = "6")]
-    pub offset: u64,
-    /// How the command of a [job](crate::job) has ended.
-    #[prost(message, optional, boxed, tag = "7")]
-    pub exit: Option<Box<JobExit>>,
-}
-
-/// The state of a map's function.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct MapFunctionStatus {
-    /// Its running workers.
-    #[prost(uint64, tag = "1")]
-    pub workers: u64,
-    /// Why it has none, or why an executor's calls wait.
-    #[prost(string, optional, tag = "2")]
-    pub problem: Option<String>,
-}
-
-/// The payload of an item for [`crate::definition::COMMAND_RUNTIME`].
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct CommandInput {
-    /// The argument that replaces `{}`.
-    #[prost(bytes = "vec", tag = "1")]
-    pub argument: Vec<u8>,
-    /// The contents of the file that the argument names.
-    #[prost(bytes = "vec", optional, tag = "2")]
-    pub file: Option<Vec<u8>>,
-}
 
 impl From<CommandInput> for Bytes {
     fn from(input: CommandInput) -> Self {

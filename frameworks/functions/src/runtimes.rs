@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::definition::{COMMAND_RUNTIME, JOB_RUNTIME, PYTHON_RUNTIME};
+use crate::internal::definition::{COMMAND_RUNTIME, JOB_RUNTIME, PYTHON_RUNTIME};
 
 /// How workers start a runtime.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -12,8 +12,8 @@ use http::{Method, Request, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
-use crate::core::{ENTRIES_MAX, WatchedListing, WatchedObjectVersion};
-use crate::definition::REGION;
+use crate::internal::core::{ENTRIES_MAX, WatchedListing, WatchedObjectVersion};
+use crate::internal::definition::REGION;
 use crate::trigger::s3_endpoint;
 
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,7 +6,7 @@ use std::fmt;
 use allotment_framework_sdk::schedule::Timetable;
 use serde::{Deserialize, Serialize};
 
-use crate::definition::{FunctionDefinitionError, check_name};
+use crate::internal::definition::{FunctionDefinitionError, check_name};
 
 pub(crate) const METHODS: [&str; 8] = [
     "ANY", "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS",

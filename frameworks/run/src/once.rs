@@ -14,7 +14,8 @@ use allotment_framework_sdk::scheduling::{
 };
 use allotment_framework_sdk::tasks::AgentFilter;
 use allotment_framework_sdk::{Offer, Task, Update};
-use allotment_projects::task::{GRANT_VARIABLE, PLATFORM_ATTRIBUTE, is_supported_by};
+use allotment_projects::task::GRANT_VARIABLE;
+use allotment_proto::internal::features::PROJECTS;
 use allotment_proto::limits::{MaxRunTime, RunTimeExceeded};
 use allotment_proto::policy;
 use allotment_types::{AgentId, Role, TaskId};
@@ -105,8 +106,7 @@ impl SingleTaskScheduler {
     }
 
     fn accepts(&self, agent: &Offer) -> bool {
-        self.filter.accepts(agent)
-            && (!self.has_project() || is_supported_by(agent.text_attribute(PLATFORM_ATTRIBUTE)))
+        self.filter.accepts(agent) && (!self.has_project() || agent.has_feature(PROJECTS))
     }
 
     /// Whether an agent meets the task's constraints, but is too old for its project.

@@ -7,6 +7,8 @@
 //!
 //! There is no daemon: `allot stack` drives the engine with its caller's permissions.
 
+#[cfg_attr(clippy, deprecated = "only for released programs")]
+mod compat;
 pub mod edge;
 pub mod engine;
 mod name;

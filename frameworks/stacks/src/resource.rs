@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use allotment_batch::command_job::CommandJob;
+use allotment_batch::internal::command_job::CommandJob;
 use allotment_framework_sdk::Role;
-use allotment_functions::definition::{Code, Definition};
+use allotment_functions::internal::definition::{Code, Definition, DefinitionFormat};
 use allotment_pools::core::PoolSpec;
 use allotment_services::core::app::AppDefinition;
 use allotment_services::core::parse;
@@ -17,7 +17,7 @@ use serde_json::Value;
 use crate::placeholder::{self, Placeholder};
 
 /// The label of an app, and the tag of a function, that names its stack.
-pub const OWNER_LABEL: &str = allotment_functions::definition::STACK_TAG;
+pub const OWNER_LABEL: &str = allotment_functions::internal::definition::STACK_TAG;
 
 /// The kinds of resources, with the type of their definitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -171,6 +171,14 @@ pub struct StackSchedule {
     /// What runs.
     #[serde(flatten)]
     pub job: StackJob,
+}
+
+/// A function's definition as a stack stores, compares and sends it. An earlier release may read
+/// the stored stack, or run the framework.
+pub(crate) fn function_spec(definition: &Definition) -> Value {
+    let mut definition = definition.clone();
+    DefinitionFormat::STORED.write(&mut definition);
+    serde_json::json!(definition)
 }
 
 /// Reads an app as *services* does.

@@ -11,6 +11,7 @@
 //! Entries are opaque bytes here. The application defines their meaning.
 
 mod clock;
+#[cfg_attr(clippy, deprecated = "only for released programs; use `internal`")]
 mod compat;
 mod lease;
 mod log;

@@ -2,11 +2,11 @@
 //!
 //! Each comment names the file that handles the arms below it.
 
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::plan::RoleDemand;
 use allotment_proto::scheduler;
 use allotment_proto::scheduler::call::Type;
-use allotment_routes::publisher::is_for_routes;
+use allotment_routes::internal::publisher::is_for_routes;
 use allotment_types::{AgentId, FrameworkId};
 
 use super::MasterCore;
@@ -44,7 +44,7 @@ impl MasterCore {
     }
 
     /// Routes a message of a registered agent.
-    pub(super) fn on_registered_agent_message(
+    pub(crate) fn on_registered_agent_message(
         &mut self,
         conn: ConnId,
         agent: &AgentId,
@@ -61,6 +61,11 @@ impl MasterCore {
             AgentMessageKind::Network(report) => self.update_network(|network, cluster| {
                 network.on_network_report(cluster, conn, agent, report)
             }),
+            AgentMessageKind::NetworkInterest(interest) => {
+                self.update_network(|network, cluster| {
+                    network.on_network_interest(cluster, agent, &interest)
+                })
+            }
             AgentMessageKind::NetworkApplied(applied) => self.update_network(|network, cluster| {
                 network.on_network_applied(cluster, agent, applied.revision)
             }),

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use allotment_proto::{allot, mesos, scheduler};
+use allotment_proto::internal::allot;
+use allotment_proto::{mesos, scheduler};
 use allotment_types::{AgentId, FrameworkId};
 
 use super::registry::{StoreRecord, StoredEntry};
@@ -135,9 +136,9 @@ pub enum MasterRequest {
     /// Subnets, services and problems of the cluster network.
     GetNetwork(allot::GetNetworkRequest),
     /// Replaces the ingress' settings.
-    ConfigureIngress(Box<allotment_routes::wire::ConfigureIngressRequest>),
+    ConfigureIngress(Box<allotment_routes::internal::wire::ConfigureIngressRequest>),
     /// Passes the nodes' request counts on to frameworks. Each key is `FRAMEWORK/KEY`.
-    IngressTraffic(Vec<allotment_routes::wire::DefinitionTraffic>),
+    IngressTraffic(Vec<allotment_routes::internal::wire::DefinitionTraffic>),
     /// Kill a task.
     KillTask(allot::KillTaskRequest),
     /// Remove a framework permanently.
@@ -216,7 +217,7 @@ pub enum MasterReply {
     /// To [`MasterRequest::GetNetwork`].
     Network(Box<allot::NetworkView>),
     /// The ingress' new settings.
-    IngressSettings(Box<allotment_routes::wire::IngressSettings>),
+    IngressSettings(Box<allotment_routes::internal::wire::IngressSettings>),
     /// To requests that return no data.
     Done,
     /// To requests that change a role.
@@ -277,10 +278,3 @@ pub enum MasterRequestError {
     #[error("{0}")]
     Exhausted(String),
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{
-    CoreRequestId as RequestId, MasterEffect as Effect, MasterInput as Input, MasterReply as Reply,
-    MasterRequest as Request, MasterRequestError as Refusal,
-};

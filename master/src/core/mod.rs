@@ -54,7 +54,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use allotment_allocator::Allocator;
-use allotment_proto::{allot, mesos};
+use allotment_proto::internal::allot;
+use allotment_proto::mesos;
 use allotment_types::{AgentId, Effects, FrameworkId, Timestamp};
 use bytes::Bytes;
 
@@ -107,7 +108,7 @@ const COMPLETED_FRAMEWORKS_MAX: usize = 50;
 /// How many ids of removed frameworks are barred from subscribing again.
 const TOMBSTONES_MAX: usize = 1000;
 
-/// The core's configuration; see [`super::MasterConfig`] for the meaning of each setting.
+/// The core's configuration; see [`crate::MasterConfig`] for the meaning of each setting.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CoreConfig {
     /// The master's description, as sent to frameworks. Its `id` identifies this run of the master
@@ -418,12 +419,3 @@ impl MasterCore {
         .min()
     }
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{
-    CoreRequestId as RequestId, DetectionConfig as Detection, MasterCore as Core,
-    MasterCounters as Counters, MasterEffect as Effect, MasterInput as Input,
-    MasterMetrics as Metrics, MasterReply as Reply, MasterRequest as Request,
-    MasterRequestError as Refusal, MesosOperatorCommand as Command,
-};

@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use allotment_proto::allot::master_message::Message;
-use allotment_proto::{allot, mesos, scheduler};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message;
+use allotment_proto::{mesos, scheduler};
 use allotment_types::{AgentId, Effects, FrameworkId, TaskId, Timestamp};
 use bytes::Bytes;
 use prost::Message as _;
@@ -53,7 +54,7 @@ impl SharedNetworkUpdate {
     pub(super) fn new(update: allot::NetworkUpdate) -> Self {
         let message = allot::MasterMessage {
             message: Some(Message::Network(update.clone())),
-            term: None,
+            ..Default::default()
         };
         let encoded = message.encode_to_vec().into();
         Self { update, encoded }
@@ -61,7 +62,7 @@ impl SharedNetworkUpdate {
 
     /// For agents with a partial table, which all read compressed updates.
     pub(super) fn compressed(update: allot::NetworkUpdate) -> Self {
-        match allotment_proto::partial_table::ExtendedMasterMessage::compressed(&update) {
+        match allot::MasterMessage::compressed(&update) {
             Ok(message) => Self {
                 update,
                 encoded: message.encode_to_vec().into(),
@@ -160,7 +161,7 @@ impl StepOutput {
         let message = allot::MasterMessage {
             message: Some(message),
             // The term is filled in outside the core, which does not know it.
-            term: None,
+            ..Default::default()
         };
         self.effects
             .then

@@ -370,7 +370,3 @@ impl MasterRegistry {
         records
     }
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{MasterRegistry as Registry, RegistryRecord as Record, StoreNamespace as Namespace};

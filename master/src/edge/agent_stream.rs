@@ -3,8 +3,8 @@
 //! The generated server encodes every message itself. The endpoint table goes to every agent, so
 //! that would copy and encode each row thousands of times.
 
-use allotment_proto::partial_table::ExtendedAgentMessage;
-use allotment_proto::{CALL_LEN_MAX, allot};
+use allotment_proto::CALL_LEN_MAX;
+use allotment_proto::internal::allot;
 use axum::routing::any;
 use bytes::{BufMut as _, Bytes};
 use futures_util::future::BoxFuture;
@@ -37,9 +37,9 @@ struct AgentStreamCodec;
 
 impl Codec for AgentStreamCodec {
     type Encode = OutgoingAgentMessage;
-    type Decode = ExtendedAgentMessage;
+    type Decode = allot::AgentMessage;
     type Encoder = Self;
-    type Decoder = ProstDecoder<ExtendedAgentMessage>;
+    type Decoder = ProstDecoder<allot::AgentMessage>;
 
     fn encoder(&mut self) -> Self {
         Self
@@ -63,12 +63,12 @@ impl Encoder for AgentStreamCodec {
 #[derive(Debug)]
 struct ConnectMethod(CoreService);
 
-impl StreamingService<ExtendedAgentMessage> for ConnectMethod {
+impl StreamingService<allot::AgentMessage> for ConnectMethod {
     type Response = OutgoingAgentMessage;
     type ResponseStream = OutboxStream<OutgoingAgentMessage>;
     type Future = BoxFuture<'static, Result<Response<Self::ResponseStream>, Status>>;
 
-    fn call(&mut self, request: Request<Streaming<ExtendedAgentMessage>>) -> Self::Future {
+    fn call(&mut self, request: Request<Streaming<allot::AgentMessage>>) -> Self::Future {
         let service = self.0.clone();
         Box::pin(async move { service.connect_agent(request).await })
     }

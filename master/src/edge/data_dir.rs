@@ -14,8 +14,8 @@ use allotment_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::legacy_registry;
-use crate::core::registry::MasterRegistry;
-use crate::replica::{RegistryReplica, ReplicaEffect, entry};
+use crate::internal::core::registry::MasterRegistry;
+use crate::internal::replica::{RegistryReplica, ReplicaEffect, entry};
 
 pub(super) const IDENTITY_FILE: &str = "member.json";
 pub(super) const SECRET_FILE: &str = "secret";

@@ -5,8 +5,8 @@
 
 use crate::access::NAMESPACE;
 use crate::config::{FailureDetection, MasterConfig};
-use crate::core::CoreConfig;
-use crate::core::registry::{MasterRegistry, RegistryRecord, StoreChange, StoreRecord};
+use crate::internal::core::CoreConfig;
+use crate::internal::core::registry::{MasterRegistry, RegistryRecord, StoreChange, StoreRecord};
 
 const FAST_DETECTION: &str = "defaults/fast-failure-detection";
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use allotment_allocator::Allocator;
 use allotment_proto::{MESSAGE_LEN_MAX, allot, scheduler};
-use allotment_routes::wire::ServiceDefinition;
+use allotment_routes::internal::wire::ServiceDefinition;
 use allotment_types::{Effects, Timestamp};
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
@@ -26,13 +26,13 @@ use super::replica::{LeaderLease, ReplicaEvent, ToReplica};
 use super::store::{StoreKeyWatcher, StoreKeyWatchers, StoreWatchUpdate};
 use super::timings::{Statistics, Timings};
 use crate::config::FailureDetection;
-use crate::core::registry::RegistryRecord;
-use crate::core::state::{MasterStateChange, StateQuery};
-use crate::core::{
+use crate::internal::core::registry::RegistryRecord;
+use crate::internal::core::state::{MasterStateChange, StateQuery};
+use crate::internal::core::{
     ConnId, CoreConfig, CoreRequestId, MasterCore, MasterEffect, MasterInput, MasterReply,
     MasterRequest, MasterRequestError,
 };
-use crate::replica::leadership::{Leadership, RegistryProposal};
+use crate::internal::replica::leadership::{Leadership, RegistryProposal};
 
 /// The maximum number of inputs in one iteration, which share one write and one allocation round.
 const BATCH_MAX: usize = 512;
@@ -59,8 +59,6 @@ pub(super) enum CoreLoopEvent {
     Agent(ConnId, PeerOutbox<OutgoingAgentMessage>),
     /// An input for the core.
     Input(Box<MasterInput>),
-    /// An agent has changed the endpoints that it follows.
-    NetworkInterest(ConnId, allot::NetworkInterest),
     /// A request and the channel for its reply.
     Request(MasterRequest, oneshot::Sender<CoreReplyResult>),
     /// An operator subscribes to cluster events.
@@ -441,9 +439,6 @@ impl CoreLoop {
                 }
                 leadership.core.step_buffered(time, *input);
             }
-            CoreLoopEvent::NetworkInterest(conn, interest) => {
-                leadership.core.on_network_interest(conn, &interest)
-            }
             CoreLoopEvent::Request(request, answer) => {
                 self.submit_request(time, request, PendingReply::Answer(answer))
             }
@@ -674,7 +669,6 @@ fn reject_not_leader(event: CoreLoopEvent) {
         CoreLoopEvent::Request(_, _)
         | CoreLoopEvent::Observe { .. }
         | CoreLoopEvent::Input(_)
-        | CoreLoopEvent::NetworkInterest(..)
         | CoreLoopEvent::Statistics(_)
         | CoreLoopEvent::PreviewRoutes(..)
         | CoreLoopEvent::Stop(_) => {}

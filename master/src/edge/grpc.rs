@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::operator_server::OperatorServer;
-use allotment_proto::allot::store_server::StoreServer;
-use allotment_proto::partial_table::ExtendedAgentMessage;
+use allotment_proto::MESSAGE_LEN_MAX;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::operator_server::OperatorServer;
+use allotment_proto::internal::allot::store_server::StoreServer;
 use allotment_proto::session::{HEIR, LOST, OF_CLUSTER, SPREAD, TERM};
-use allotment_proto::{MESSAGE_LEN_MAX, allot};
 use allotment_security::{Caller, Object, PrincipalKind, Right};
 use futures_util::Stream;
 use prost::Message as _;
@@ -29,7 +29,7 @@ use super::handover::LeaderHandover;
 use super::masters::{MastersService, metadata_text, not_leading, wait_for_leader};
 use super::outbox::{OutboxLimits, OutboxStream, outbox};
 use super::replica::{LeadershipView, MasterCredentials};
-use crate::core::{
+use crate::internal::core::{
     ConnId, MasterInput, MasterReply, MasterRequest, MasterRequestError, REREGISTRATIONS_PER_SEC,
 };
 
@@ -269,7 +269,7 @@ impl CoreService {
     /// Serves `Agent.Connect`.
     pub(super) async fn connect_agent(
         &self,
-        request: GrpcRequest<Streaming<ExtendedAgentMessage>>,
+        request: GrpcRequest<Streaming<allot::AgentMessage>>,
     ) -> Result<Response<OutboxStream<OutgoingAgentMessage>>, Status> {
         self.wait_for_leadership(request.metadata()).await?;
         self.check_term(request.metadata())?;
@@ -285,17 +285,11 @@ impl CoreService {
             _ => caller.may(Right::Run, Object::Something),
         };
         let revoked = async move { call.until_revoked(is_admitted).await };
-        let to_input = move |received: ExtendedAgentMessage| {
-            if let Some(interest) = received.interest {
-                return std::future::ready(CoreLoopEvent::NetworkInterest(conn, interest));
-            }
-            let mut message = allot::AgentMessage {
-                message: received.message,
-            };
+        let to_input = move |mut message: allot::AgentMessage| {
             if let Some(AgentMessageKind::Register(register)) = &mut message.message {
                 register.agent.certificate.clone_from(&certificate);
             }
-            std::future::ready(MasterInput::AgentMessage { conn, message }.into())
+            std::future::ready(MasterInput::AgentMessage { conn, message })
         };
         let closed = MasterInput::AgentClosed { conn };
         self.spawn_reader(request.into_inner(), (dropped, revoked), to_input, closed);

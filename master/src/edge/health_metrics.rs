@@ -22,7 +22,7 @@ use super::http::number;
 use super::replica::ToReplica;
 use super::role_metrics::{Labelled, label};
 use super::store::BACKUPS_NAMESPACE;
-use crate::core::{MasterReply, MasterRequest};
+use crate::internal::core::{MasterReply, MasterRequest};
 
 /// The key under which `allot backup` records its last success.
 const LAST_BACKUP_KEY: &str = "last";

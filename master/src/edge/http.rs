@@ -30,7 +30,7 @@ use super::health_metrics::HealthMetrics;
 use super::masters::MastersService;
 use super::schedulers::Schedulers;
 use super::{HttpVisitor, mesos, role_metrics};
-use crate::core::{MasterCounters, MasterMetrics, MasterReply, MasterRequest};
+use crate::internal::core::{MasterCounters, MasterMetrics, MasterReply, MasterRequest};
 
 pub(super) fn router(
     schedulers: Schedulers,

@@ -9,7 +9,9 @@ use prost::Message;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
 use super::data_dir::RegistryError;
-use crate::core::registry::{AgentRecord, FORMAT, FrameworkRecord, MasterRegistry, StoredEntry};
+use crate::internal::core::registry::{
+    AgentRecord, FORMAT, FrameworkRecord, MasterRegistry, StoredEntry,
+};
 
 const FILE: &str = "registry.redb";
 

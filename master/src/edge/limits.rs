@@ -10,7 +10,7 @@ use tonic::{Code, Request, Response, Status};
 use super::access::gate::AuthenticatedCall;
 use super::grpc::{CoreService, refusal_status, reply_mismatch};
 use super::operator::parent_scope;
-use crate::core::{MasterRequest, MasterRequestError, StoredLimits};
+use crate::internal::core::{MasterRequest, MasterRequestError, StoredLimits};
 
 impl CoreService {
     async fn stored_limits(&self) -> Result<StoredLimits, Status> {

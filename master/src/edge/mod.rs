@@ -9,7 +9,7 @@
 //! can share the port (`mount`). `schedulers` receives framework calls from gRPC and from Mesos'
 //! HTTP APIs (`mesos`). `relay` carries connections to agents behind NAT, and `ingress`
 //! serves routes and certificates to its nodes. All decisions are made in
-//! [`super::core`] and [`super::replica`].
+//! [`crate::internal::core`] and [`crate::internal::replica`].
 //!
 //! `scrub` looks for damage to the files, `spare_copy` protects the small ones, and `recovery` brings
 //! back a master that its disk has stopped.
@@ -68,7 +68,7 @@ use tokio::task::JoinHandle;
 use tonic::transport::Server;
 
 use super::config::{FailureDetection, MasterConfig, MasterConfigError};
-use super::core::{CoreConfig, DetectionConfig};
+use crate::internal::core::{CoreConfig, DetectionConfig};
 use access::audit::MasterAuditLog;
 use access::cert_renewal::{MasterCertificateRenewer, MasterSealingKeys};
 use access::gate::gate;

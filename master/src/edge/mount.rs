@@ -18,8 +18,8 @@ use super::access::gate::AuthenticatedCall;
 use super::clock;
 use super::grpc::{CoreService, reply_mismatch};
 use super::replica::LeadershipView;
-use crate::core::rows::{UiQuery, UiQueryReply};
-use crate::core::{MasterReply, MasterRequest};
+use crate::internal::core::rows::{UiQuery, UiQueryReply};
+use crate::internal::core::{MasterReply, MasterRequest};
 
 /// The handle through which the in-process web UI accesses the master.
 #[derive(Debug, Clone)]

@@ -18,7 +18,7 @@ use super::access::gate::{AuthenticatedCall, denied};
 use super::driver::CoreLoopEvent;
 use super::grpc::{BoxStream, CoreService, reply_mismatch, stopping};
 use super::outbox::{OutboxLimits, outbox};
-use crate::core::{MasterReply, MasterRequest};
+use crate::internal::core::{MasterReply, MasterRequest};
 
 /// Whether the caller may view at least one of these roles.
 fn can_view_any_role<'a>(

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use crate::replica::leadership::{PROPOSAL_BYTES, RegistryProposal};
+use crate::internal::replica::leadership::{PROPOSAL_BYTES, RegistryProposal};
 
 /// The maximum number of proposals in flight: one being written and one in transit, so that neither
 /// the disk nor the network is idle.
@@ -61,7 +61,7 @@ impl ProposalBatcher {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::registry::{RegistryRecord, StoreRecord};
+    use crate::internal::core::registry::{RegistryRecord, StoreRecord};
 
     fn proposal(sequence: u64, bytes: usize) -> RegistryProposal {
         let record = StoreRecord {

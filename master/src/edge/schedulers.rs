@@ -16,7 +16,7 @@ use super::driver::CoreLoopEvent;
 use super::grpc::{CoreService, stopping};
 use super::ingress::admit_definitions;
 use super::outbox::{OutboxLimits, OutboxStream, outbox};
-use crate::core::{ConnId, MasterInput};
+use crate::internal::core::{ConnId, MasterInput};
 use crate::rate_limits::{CapacityExceeded, RateLimits, Throttle};
 
 #[derive(Debug, Clone)]

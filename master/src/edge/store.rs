@@ -19,8 +19,8 @@ use super::driver::{CoreLoopEvent, CoreReplyResult};
 use super::grpc::{BoxStream, CoreService, refusal_status, reply_mismatch, stopping};
 use super::outbox::{OutboxLimits, PeerOutbox, outbox};
 use crate::access::{AccessControl, NAMESPACE, SECRETS_NAMESPACE};
-use crate::core::registry::{StoreRecord, StoredEntry};
-use crate::core::{MasterReply, MasterRequest};
+use crate::internal::core::registry::{StoreRecord, StoredEntry};
+use crate::internal::core::{MasterReply, MasterRequest};
 
 /// The maximum number of concurrent watches.
 ///
@@ -179,11 +179,11 @@ pub(super) const BACKUPS_NAMESPACE: &str = "allotment/backups";
 /// The namespaces that no client can read or write.
 const MASTERS_NAMESPACES: [&str; 6] = [
     NAMESPACE,
-    crate::core::LIMITS_NAMESPACE,
-    crate::core::KEPT_ROOM_NAMESPACE,
+    crate::internal::core::LIMITS_NAMESPACE,
+    crate::internal::core::KEPT_ROOM_NAMESPACE,
     SECRETS_NAMESPACE,
-    crate::core::accounting::NAMESPACE,
-    crate::core::network::NAMESPACE,
+    crate::internal::core::accounting::NAMESPACE,
+    crate::internal::core::network::NAMESPACE,
 ];
 
 /// The audit log's object for a user's commit: the namespace, and the first keys that it deletes.
@@ -360,7 +360,7 @@ impl Store for CoreService {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::registry::StoreChange;
+    use crate::internal::core::registry::StoreChange;
     use tonic::Code;
 
     use super::super::outbox::OutboxStream;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use allotment_types::Timestamp;
 
-use crate::core::ActivityCounts;
+use crate::internal::core::ActivityCounts;
 
 /// The number of samples kept, as in a Mesos timer.
 const SAMPLES_MAX: usize = 1000;

@@ -4,7 +4,7 @@ use allotment_types::Timestamp;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::core::registry::{FORMAT, MasterRegistry, RegistryRecord};
+use crate::internal::core::registry::{FORMAT, MasterRegistry, RegistryRecord};
 
 /// One proposal of a leader.
 #[derive(Clone, PartialEq, Message)]
@@ -138,14 +138,10 @@ pub fn decode_registry(data: Bytes) -> Result<(MasterRegistry, Timestamp), Entry
     Ok((registry, Timestamp::from_nanos(snapshot.time)))
 }
 
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{RecordEnvelope as Boxed, RegistryLogEntry as Entry, RegistrySnapshot as Snapshot};
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::registry::{
+    use crate::internal::core::registry::{
         AgentRecord, FrameworkRecord, MaintenanceRecord, QuotaRecord, StoreChange, StoreRecord,
         StoredEntry, WeightRecord,
     };
@@ -195,10 +191,10 @@ mod tests {
                 role: "web".to_owned(),
                 thousandths: 2500,
             }),
-            RegistryRecord::Preemption(crate::core::registry::PreemptionRecord {
+            RegistryRecord::Preemption(crate::internal::core::registry::PreemptionRecord {
                 after_ms: Some(5),
             }),
-            RegistryRecord::Machines(crate::core::registry::MachinesRecord {
+            RegistryRecord::Machines(crate::internal::core::registry::MachinesRecord {
                 windows: vec![mesos::maintenance::Window::default()],
                 down: vec![mesos::MachineId::default()],
             }),

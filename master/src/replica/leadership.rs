@@ -11,8 +11,8 @@ use allotment_types::{Effects, Timestamp};
 use prost::Message as _;
 
 use super::entry::RecordEnvelope;
-use crate::core::registry::RegistryRecord;
-use crate::core::{MasterCore, MasterEffect};
+use crate::internal::core::registry::RegistryRecord;
+use crate::internal::core::{MasterCore, MasterEffect};
 
 /// The maximum number of turns that wait for their records. Beyond it the loop accepts no more
 /// input.
@@ -35,9 +35,9 @@ pub struct RegistryProposal {
 
 /// A core and its effects that wait for a commit.
 #[derive(Debug)]
-pub struct Leadership {
+pub struct Leadership<Core = MasterCore> {
     /// The state machine that makes the decisions.
-    pub core: MasterCore,
+    pub core: Core,
     /// Raft's term.
     pub term: u64,
     /// Identifies this leadership.
@@ -52,10 +52,10 @@ pub struct Leadership {
     waiting: VecDeque<(u64, Vec<MasterEffect>)>,
 }
 
-impl Leadership {
+impl<Core> Leadership<Core> {
     /// Creates a leadership that begins at `time`: the group's time, and the machine's time at the
     /// same moment.
-    pub fn new(core: MasterCore, term: u64, epoch: u64, time: (Timestamp, Timestamp)) -> Self {
+    pub fn new(core: Core, term: u64, epoch: u64, time: (Timestamp, Timestamp)) -> Self {
         let (group_start, machine_start) = time;
         Self {
             core,
@@ -150,14 +150,10 @@ fn split_into_batches(records: Vec<RegistryRecord>) -> Vec<(Vec<RegistryRecord>,
     batches
 }
 
-// Release 0.1.0 has this name.
-#[doc(hidden)]
-pub use self::RegistryProposal as Proposal;
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::registry::{StoreChange, StoreRecord};
+    use crate::internal::core::registry::{StoreChange, StoreRecord};
 
     fn record(len: usize) -> RegistryRecord {
         RegistryRecord::Store(StoreRecord {

@@ -274,14 +274,10 @@ impl RegistryReplica {
     }
 }
 
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{RegistryReplica as Replica, ReplicaEffect as Effect, ReplicaInput as Input};
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::registry::{StoreChange, StoreRecord};
+    use crate::internal::core::registry::{StoreChange, StoreRecord};
     use allotment_raft::store::{InitialRaftState, MemoryDirectory, RaftStore};
     use std::time::Duration;
 

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+mod compat;
 mod core;
 mod masters;
 mod mesos;

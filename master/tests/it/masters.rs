@@ -8,13 +8,14 @@ use std::time::Duration;
 use allotment_master::{
     MasterConfig, MasterRunError, MasterStartError, RegistryError, RunningMaster, restore, start,
 };
-use allotment_proto::allot::agent_client::AgentClient;
-use allotment_proto::allot::agent_message::Message as FromAgent;
-use allotment_proto::allot::master_message::Message as FromMaster;
-use allotment_proto::allot::masters_client::MastersClient;
-use allotment_proto::allot::store_client::StoreClient;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_client::AgentClient;
+use allotment_proto::internal::allot::agent_message::Message as FromAgent;
+use allotment_proto::internal::allot::master_message::Message as FromMaster;
+use allotment_proto::internal::allot::masters_client::MastersClient;
+use allotment_proto::internal::allot::store_client::StoreClient;
 use allotment_proto::session::{HEIR, LOST, OF_CLUSTER, SPREAD};
-use allotment_proto::{allot, convert, mesos};
+use allotment_proto::{convert, mesos};
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;

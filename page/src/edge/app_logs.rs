@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_master::core::rows::UiTaskRow;
+use allotment_master::internal::core::rows::UiTaskRow;
 use allotment_operator::task::prefix_of_app;
 use allotment_proto::convert::is_terminal;
 use allotment_proto::mesos::TaskState;

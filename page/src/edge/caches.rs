@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use allotment_master::core::rows::{
+use allotment_master::internal::core::rows::{
     AgentOccupancy, ClusterSummary, TaskDetail, TaskRunRecord, UiAgentRow, UiQuery, UiQueryReply,
     UiTaskRow,
 };

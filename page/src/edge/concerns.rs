@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use allotment_framework_sdk::runtime::{Explanation, Report};
-use allotment_master::core::rows::UiFrameworkRow;
+use allotment_master::internal::core::rows::UiFrameworkRow;
 use axum::Json;
 use bytes::Bytes;
 use futures_util::future::join_all;

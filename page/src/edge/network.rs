@@ -3,8 +3,8 @@
 use allotment_operator::ingress;
 use allotment_proto::ANSWER_LEN_MAX;
 use allotment_proto::allot::GetNetworkRequest;
-use allotment_routes::wire::GetIngressRequest;
-use allotment_routes::wire::ingress_client::IngressClient;
+use allotment_routes::internal::wire::GetIngressRequest;
+use allotment_routes::internal::wire::ingress_client::IngressClient;
 use axum::Json;
 use axum::extract::Query;
 use serde::Deserialize;

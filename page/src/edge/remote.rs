@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use allotment_client::channel::{endpoint, innermost};
-use allotment_master::core::rows::{ClusterSummary, TaskDetail, UiFrameworkRow};
+use allotment_master::internal::core::rows::{ClusterSummary, TaskDetail, UiFrameworkRow};
 use allotment_security::http::ask;
 use allotment_security::{Credentials, PrincipalKind};
 use axum::body::{Body, to_bytes};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_master::core::rows::UiFrameworkRow;
+use allotment_master::internal::core::rows::UiFrameworkRow;
 use allotment_proto::allot::GetMasterStatusRequest;
 use allotment_proto::allot::masters_client::MastersClient;
 use axum::Json;

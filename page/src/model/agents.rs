@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use allotment_master::core::rows::UiAgentRow;
+use allotment_master::internal::core::rows::UiAgentRow;
 use allotment_types::Fixed;
 use serde_json::{Value, json};
 

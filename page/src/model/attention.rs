@@ -5,7 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_framework_sdk::runtime::{Explanation, RECENT};
-use allotment_master::core::rows::{ClusterSummary, UiAgentRow, UiFrameworkRow, UiTaskRow};
+use allotment_master::internal::core::rows::{
+    ClusterSummary, UiAgentRow, UiFrameworkRow, UiTaskRow,
+};
 use allotment_security::Caller;
 use serde::Serialize;
 use serde_json::{Value, json};

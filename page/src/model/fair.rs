@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_master::core::rows::{ClusterSummary, UiFrameworkRow};
+use allotment_master::internal::core::rows::{ClusterSummary, UiFrameworkRow};
 use allotment_proto::allot::{RoleView, ScalarView};
 use allotment_types::{ResourceName, Resources};
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use allotment_master::core::rows::CpuMemSize;
+use allotment_master::internal::core::rows::CpuMemSize;
 use allotment_proto::allot::ScalarView;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use allotment_master::core::rows::ClusterSummary;
+use allotment_master::internal::core::rows::ClusterSummary;
 use allotment_security::Caller;
 use allotment_types::{ResourceName, Timestamp};
 use serde_json::{Value, json};

@@ -23,7 +23,7 @@ pub(crate) mod terminal;
 #[cfg(test)]
 mod tests;
 
-use allotment_master::core::rows::UiTaskRow;
+use allotment_master::internal::core::rows::UiTaskRow;
 use allotment_proto::allot::ScalarView;
 use allotment_security::{Caller, Object, Right};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use allotment_master::core::rows::{AgentOccupancy, CpuMemSize};
+use allotment_master::internal::core::rows::{AgentOccupancy, CpuMemSize};
 use allotment_security::Caller;
 use allotment_types::Fixed;
 use serde::Serialize;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use allotment_master::core::rows::ClusterSummary;
+use allotment_master::internal::core::rows::ClusterSummary;
 use allotment_security::Caller;
 use serde_json::{Value, json};
 

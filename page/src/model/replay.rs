@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use allotment_master::core::rows::{
+use allotment_master::internal::core::rows::{
     ClusterSummary, CpuMemSize, RUN_HISTORY_MAX, TaskRunRecord, UiAgentRow, UiTaskRow,
 };
 use allotment_proto::convert::is_terminal;

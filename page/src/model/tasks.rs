@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use allotment_master::core::rows::{TaskDetail, UiTaskRow};
+use allotment_master::internal::core::rows::{TaskDetail, UiTaskRow};
 use allotment_proto::convert::is_terminal;
 use allotment_proto::mesos::TaskState;
 use allotment_security::Caller;

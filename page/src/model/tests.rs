@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_master::core::rows::{
+use allotment_master::internal::core::rows::{
     AgentOccupancy, ClusterSummary, CpuMemSize, TaskRunRecord, UiAgentRow, UiFrameworkRow,
     UiTaskRow,
 };

@@ -1,7 +1,7 @@
 //! Which route a URL takes, or why it takes none. It uses the proxies' own table.
 
+use crate::internal::table::RouteTable;
 use crate::route::{ANY_HOST, wildcard_of};
-use crate::table::RouteTable;
 use crate::wire::{IngressView, RouteView};
 
 /// A request, as far as it decides the route.
@@ -91,7 +91,7 @@ pub fn outcome<'a>(view: &'a IngressView, target: &RequestTarget) -> RoutingOutc
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::{IngressGroup, IngressNodeView, IngressSettings, Route};
+    use crate::internal::wire::{IngressGroup, IngressNodeView, IngressSettings, Route};
 
     #[test]
     fn each_cause_of_a_404_has_its_own_outcome() {

@@ -6,15 +6,42 @@
 //! - [`publisher`]: keeps the master's copy of a framework's definitions current.
 //! - [`explain`]: why a URL gets 404.
 //!
-//! Unlike `allotment-proto`, this crate is not part of the SDK, so its types may change. Its wire
-//! format may not.
+//! Allotment's own crates use the current messages, and the table and the publisher for them, from
+//! `internal`. The other paths keep their released types.
 
+/// The product's own code. It is not offered, and may change in any release.
+#[doc(hidden)]
+#[path = "."]
+pub mod internal {
+    pub mod publisher;
+    pub mod table;
+    pub mod timeout_entry;
+
+    /// The current version of every message and service. Those that have not changed since their
+    /// release are the types of [`crate::wire`].
+    #[allow(
+        clippy::all,
+        clippy::cast_possible_truncation,
+        clippy::or_fun_call,
+        missing_debug_implementations,
+        unreachable_pub,
+        reason = "generated"
+    )]
+    pub mod wire {
+        pub use crate::wire::*;
+
+        include!(concat!(env!("OUT_DIR"), "/internal/allot.v1.rs"));
+    }
+}
+
+#[cfg_attr(clippy, deprecated = "only for released programs; use `internal`")]
+mod compat;
+#[cfg(test)]
+mod compat_tests;
 pub mod explain;
 pub mod path;
-pub mod publisher;
 pub mod route;
 pub mod settings;
-pub mod table;
 
 #[allow(
     clippy::all,
@@ -29,6 +56,9 @@ pub mod wire {
 }
 
 use std::fmt;
+
+#[cfg_attr(clippy, expect(deprecated, reason = "the released paths"))]
+pub use compat::paths::{publisher, table};
 
 /// The agent id of a MESSAGE between a framework and the master itself.
 pub const MASTER_AGENT_ID: &str = "master";

@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use prost::Message as _;
 
-use crate::wire::service_definitions::Keys;
-use crate::wire::{
+use super::timeout_entry;
+use super::wire::service_definitions::Keys;
+use super::wire::{
     DefinitionStatus, DefinitionTraffic, IngressAddresses, ServiceDefinition, ServiceDefinitions,
 };
 use crate::{MASTER_AGENT_ID, ROUTES_EXECUTOR_ID};
@@ -138,8 +139,9 @@ impl RoutePublisher {
             }
             match self.definitions.get(&key) {
                 Some(definition) => {
+                    let definition = timeout_entry::outgoing(definition.clone());
                     len += definition.encoded_len();
-                    current.definitions.push(definition.clone());
+                    current.definitions.push(definition);
                 }
                 None => {
                     len += key.len();

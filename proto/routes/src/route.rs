@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::wire::{CertificateSource, PathMatch, Route, RouteView, ServiceDefinition};
+use crate::internal::wire::{CertificateSource, PathMatch, Route, RouteView, ServiceDefinition};
 
 /// The group of routes that name none, as in marathon-lb.
 pub const DEFAULT_GROUP: &str = "external";
@@ -12,9 +12,6 @@ pub const ANY_HOST: &str = "*";
 pub const ROUTES_MAX: usize = 256;
 /// The longest response timeout of one route.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(18 * 3600);
-/// `Route` is released and takes no new field, so its timeout is this entry of `task_ports`. No
-/// task's id has a slash.
-const TIMEOUT_KEY: &str = "/timeout";
 const PATH_LEN_MAX: usize = 1024;
 const HOST_LEN_MAX: usize = 253;
 const LABEL_LEN_MAX: usize = 63;
@@ -143,15 +140,14 @@ impl Route {
 
     /// How long its backends may take to start a response, instead of the ingress' setting.
     pub fn response_timeout(&self) -> Option<Duration> {
-        let seconds = self.task_ports.get(TIMEOUT_KEY).filter(|it| **it > 0)?;
-        Some(Duration::from_secs((*seconds).into()))
+        let seconds = self.response_timeout_seconds;
+        (seconds > 0).then(|| Duration::from_secs(seconds.into()))
     }
 
     /// Sets [`Self::response_timeout`], rounded up to seconds and limited to [`TIMEOUT_MAX`].
     pub fn set_response_timeout(&mut self, timeout: Duration) {
         let seconds = timeout.min(TIMEOUT_MAX).as_millis().div_ceil(1000);
-        let seconds = u32::try_from(seconds).unwrap_or_default();
-        self.task_ports.insert(TIMEOUT_KEY.to_owned(), seconds);
+        self.response_timeout_seconds = u32::try_from(seconds).unwrap_or_default();
     }
 
     /// Checks everything that does not depend on other routes.

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use crate::internal::wire::{PathMatch, Route};
 use crate::route::{ANY_HOST, wildcard_of};
-use crate::wire::{PathMatch, Route};
 
 /// Routes, each with a value.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use allotment_proto::allot::{AgentMessage, MasterMessage};
+use allotment_proto::internal::allot::{AgentMessage, MasterMessage};
 use allotment_types::{AgentId, FrameworkId, Resources, TaskId, Timestamp};
 use bytes::Bytes;
 

@@ -11,11 +11,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use allotment_agent::core::{
+use allotment_agent::internal::core::{
     AgentCore, AgentCoreSettings, AgentEffect, AgentInput, CheckKind, CheckProbeResult, Checkpoint,
     ContainerId, ContainerLaunch, ContainerOutcome, Record, SandboxOwner, must_survive_power_loss,
 };
-use allotment_proto::allot::{MasterMessage, SandboxSummary, TaskExit, agent_message};
+use allotment_proto::internal::allot::{MasterMessage, SandboxSummary, TaskExit, agent_message};
 use allotment_types::{AgentId, FrameworkId, Resources, TaskId, Timestamp};
 use bytes::Bytes;
 use fastrand::Rng;
@@ -472,7 +472,7 @@ impl RealAgent {
     /// Records an update when it is first sent. The core sends updates in order, one at a time.
     fn record_update(
         &mut self,
-        message: &allotment_proto::allot::AgentMessage,
+        message: &allotment_proto::internal::allot::AgentMessage,
         actions: &mut Vec<AgentAction>,
     ) {
         let Some(agent_message::Message::Update(update)) = &message.message else {
@@ -498,7 +498,7 @@ impl RealAgent {
         );
         let fate = if self.rng.f64() < 0.01 {
             let message = "the sandbox's disk is full".to_owned();
-            let step = allotment_proto::allot::LaunchStep::Other;
+            let step = allotment_proto::internal::allot::LaunchStep::Other;
             ContainerEvent::Ends(ContainerOutcome::NotStarted { step, message })
         } else {
             ContainerEvent::Starts

@@ -7,9 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use allotment_proto::allot::{AgentMessage, MasterMessage, agent_message, master_message};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::AgentFeature;
+use allotment_proto::internal::allot::{
+    AgentMessage, MasterMessage, agent_message, master_message,
+};
 use allotment_proto::mesos::{TaskState, task_status};
-use allotment_proto::{allot, convert, features, mesos};
+use allotment_proto::{convert, mesos};
 use allotment_types::ExponentialBackoff;
 use allotment_types::{AgentId, FrameworkId, ResourceName, Resources, TaskId, Timestamp};
 use bytes::Bytes;
@@ -164,7 +168,7 @@ impl AgentModel {
         self.n_sessions += 1;
         let has_gpus = !self.total.scalar(&ResourceName::GPUS).is_zero();
         let info = mesos::AgentInfo {
-            features: Vec::from_iter(has_gpus.then_some(features::GPU_SHARES_NUMBER)),
+            features: Vec::from_iter(has_gpus.then_some(AgentFeature::GpuShares.into())),
             hostname: self.name.clone(),
             port: Some(5051),
             resources: convert::resources_to_wire(&self.total, None),

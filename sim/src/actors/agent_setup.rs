@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_agent::core::{AgentCoreSettings, ExecutorSettings, LogBound};
+use allotment_agent::internal::core::{AgentCoreSettings, ExecutorSettings, LogBound};
 use allotment_types::{Fixed, Ranges, ResourceName, Resources};
 
 /// How long `sleep SECONDS` runs, directly or in a shell, or `None` for a task that runs until it

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use allotment_batch::core::framework::QueueRequest;
-use allotment_batch::core::job::JobKey;
-use allotment_batch::core::{
+use allotment_batch::internal::core::framework::QueueRequest;
+use allotment_batch::internal::core::job::JobKey;
+use allotment_batch::internal::core::{
     JobAction, OutputTransferError, QueueCore, QueueEffect, QueueEffects, QueueInput, QueueRecord,
     QueueSettings, StoredQueue,
 };
 use allotment_framework_sdk::runtime::{Framework, Input, InputOf, Start};
 use allotment_framework_sdk::{Call, Event, Update};
-use allotment_proto::allot;
+use allotment_proto::internal::allot;
 use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_types::{FrameworkId, Role, TaskId, Timestamp};
@@ -252,7 +252,7 @@ impl BatchActor {
                     });
                 }
                 QueueEffect::Reply(_, answer) => {
-                    if let allotment_batch::core::QueueReply::Refused(refusal) = answer {
+                    if let allotment_batch::internal::core::QueueReply::Refused(refusal) = answer {
                         return Err(broken!("the queue accepts a valid submission: {refusal}"));
                     }
                 }
@@ -307,7 +307,7 @@ impl BatchActor {
         }
     }
 
-    /// Applies a record to the database, as `allotment_batch::store` does.
+    /// Applies a record to the database, as `allotment_batch::internal::store` does.
     fn write(&mut self, record: QueueRecord) -> Result<(), BrokenInvariant> {
         match record {
             QueueRecord::Job(..) if self.bug == InjectedBug::BatchForgetsJobs => {}
@@ -426,8 +426,8 @@ pub(crate) fn settings(rng: &mut Rng) -> QueueSettings {
         container_user: None,
         limits: std::collections::BTreeMap::new(),
         unreachable_grace: std::time::Duration::ZERO,
-        order: allotment_batch::core::JobOrder::default(),
-        sharing: allotment_batch::core::sharing::FileSharing::default(),
+        order: allotment_batch::internal::core::JobOrder::default(),
+        sharing: allotment_batch::internal::core::sharing::FileSharing::default(),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use allotment_framework_sdk::{Call, Event, Extras, Plan, Task};
-use allotment_master::core::registry::MasterRegistry;
+use allotment_master::internal::core::registry::MasterRegistry;
 use allotment_proto::allot;
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 

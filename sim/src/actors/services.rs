@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::runtime::{Framework, Input, InputOf, Start};
 use allotment_framework_sdk::{Event, Task};
-use allotment_master::core::registry::MasterRegistry;
+use allotment_master::internal::core::registry::MasterRegistry;
 use allotment_proto::allot;
 use allotment_services::core::health::HealthProbeOutcome;
 use allotment_services::core::{

@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use allotment_allocator::Allocator;
-use allotment_master::core::MasterInput;
-use allotment_proto::allot::{agent_message, master_message};
-use allotment_proto::{allot, convert, mesos, scheduler};
+use allotment_master::internal::core::MasterInput;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::{agent_message, master_message};
+use allotment_proto::{convert, mesos, scheduler};
 use allotment_types::{AgentId, Fixed, FrameworkId, Resources, TaskId, Timestamp};
 
 use crate::actors::agent::SimTaskKey;
@@ -115,6 +116,7 @@ impl LedgerInput {
             | agent_message::Message::Host(_)
             | agent_message::Message::Network(_)
             | agent_message::Message::NetworkApplied(_)
+            | agent_message::Message::NetworkInterest(_)
             | agent_message::Message::LatestStatus(_)
             | agent_message::Message::ExecutorMessage(_) => None,
         }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use allotment_master::core::registry::{MasterRegistry, RegistryRecord};
+use allotment_master::internal::core::registry::{MasterRegistry, RegistryRecord};
 use allotment_types::{FrameworkId, Timestamp};
 
 use crate::error::{BrokenInvariant, broken};
@@ -187,7 +187,7 @@ fn difference(expected: &MasterRegistry, found: &MasterRegistry) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use allotment_master::core::registry::WeightRecord;
+    use allotment_master::internal::core::registry::WeightRecord;
 
     fn weight(thousandths: u64) -> Vec<RegistryRecord> {
         let role = "web".to_owned();

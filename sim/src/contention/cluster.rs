@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use allotment_batch::core::{QueueRecord, StoredQueue};
+use allotment_batch::internal::core::{QueueRecord, StoredQueue};
 use allotment_framework_sdk::api::Reason;
 use allotment_framework_sdk::runtime::Framework;
 use allotment_framework_sdk::{Config, Event};
-use allotment_master::core::{MasterReply, MasterRequest};
+use allotment_master::internal::core::{MasterReply, MasterRequest};
 use allotment_test_cluster::{
     Fold, FrameworkHandle, KeyValueStore, MasterConfig, TestAgentSpec, TestCluster, TestEdge,
 };

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use allotment_batch::core::framework::QueueRequest;
-use allotment_batch::core::{QueueCore, QueueReply, job::JobKey};
-use allotment_master::core::{MasterReply, MasterRequest};
+use allotment_batch::internal::core::framework::QueueRequest;
+use allotment_batch::internal::core::{QueueCore, QueueReply, job::JobKey};
+use allotment_master::internal::core::{MasterReply, MasterRequest};
 use allotment_proto::allot;
 use allotment_services::core as services;
 use allotment_spark::core as spark;

@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use allotment_master::core::registry::RegistryRecord;
-use allotment_master::core::{ConnId, MasterEffect, MasterInput};
-use allotment_proto::allot::{MasterMessage, agent_message, master_message};
+use allotment_master::internal::core::registry::RegistryRecord;
+use allotment_master::internal::core::{ConnId, MasterEffect, MasterInput};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::{MasterMessage, agent_message, master_message};
 use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::task_status::Reason;
-use allotment_proto::{TASK_LEN_MAX, allot, convert, mesos, scheduler};
+use allotment_proto::{TASK_LEN_MAX, convert, mesos, scheduler};
 use bytes::Bytes;
 
 /// One injected bug.
@@ -329,12 +330,12 @@ impl BugInjector {
         chosen.then(|| MasterEffect::ToAgent {
             conn: *conn,
             message: MasterMessage {
-                term: None,
                 message: Some(master_message::Message::Acknowledge(allot::Acknowledge {
                     framework_id: update.framework_id.clone(),
                     task_id: status.task_id.clone(),
                     uuid,
                 })),
+                ..MasterMessage::default()
             },
         })
     }

@@ -5,7 +5,7 @@
 //! such messages in mid-stream. Likewise, any message that may be repeated after a reconnection is
 //! sometimes duplicated.
 
-use allotment_proto::allot::{agent_message, master_message};
+use allotment_proto::internal::allot::{agent_message, master_message};
 use allotment_proto::scheduler;
 
 use super::streams::{DownstreamMessage, UpstreamMessage};

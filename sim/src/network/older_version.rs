@@ -6,7 +6,9 @@
 //! Its *decisions* are those of the current version, because the old cores are unavailable. So this
 //! shows only that everything added since may be absent, on either end and at any time.
 
-use allotment_proto::allot::{AgentMessage, MasterMessage, agent_message, master_message};
+use allotment_proto::internal::allot::{
+    AgentMessage, MasterMessage, agent_message, master_message,
+};
 use allotment_proto::scheduler::{Call, Event, call};
 
 use super::streams::{DownstreamMessage, UpstreamMessage};
@@ -77,6 +79,7 @@ fn older_agent_message(message: &mut AgentMessage) -> bool {
             | M::Host(_)
             | M::Network(_)
             | M::NetworkApplied(_)
+            | M::NetworkInterest(_)
             | M::LatestStatus(_),
         ) => false,
         Some(M::Register(register)) => {
@@ -122,7 +125,8 @@ fn older_master_message(message: &mut MasterMessage) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use allotment_proto::{allot, mesos, scheduler};
+    use allotment_proto::internal::allot;
+    use allotment_proto::{mesos, scheduler};
 
     #[test]
     fn an_older_version_receives_no_newer_offer_fields_or_inverse_offers() {

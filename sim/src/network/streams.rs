@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::time::Duration;
 
-use allotment_proto::{allot, scheduler};
+use allotment_proto::internal::allot;
+use allotment_proto::scheduler;
 use allotment_types::Timestamp;
 use fastrand::Rng;
 

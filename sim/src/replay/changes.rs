@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
 
-use allotment_batch::core::JobOrder;
+use allotment_batch::internal::core::JobOrder;
 use allotment_proto::allot::{ScalarView, SetAccountRequest};
 use allotment_proto::convert;
 use allotment_types::{ResourceName, Resources, Role};
@@ -101,7 +101,8 @@ fn parse_change(key: &str, value: &str) -> Result<Option<Change>, SettingError> 
         ("limit", role) => Change::Limit(Role::parse(role)?, quota()?),
         ("factor", account) => Change::Factor(account.to_owned(), positive()?),
         ("order", "") => Change::Order(
-            (value.parse()).map_err(|_| invalid(allotment_batch::core::JobOrder::NAMES))?,
+            (value.parse())
+                .map_err(|_| invalid(allotment_batch::internal::core::JobOrder::NAMES))?,
         ),
         ("preemption", "") => Change::Preemption(match value {
             "off" => None,

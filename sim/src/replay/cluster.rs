@@ -6,13 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use allotment_batch::core::{JobAction, QueueCore, QueueEffect, QueueInput, QueueReply};
+use allotment_batch::internal::core::{JobAction, QueueCore, QueueEffect, QueueInput, QueueReply};
 use allotment_framework_sdk::runtime::{Framework, Input, InputOf};
 use allotment_framework_sdk::session::{self, Session};
 use allotment_framework_sdk::{Event, Extras};
-use allotment_master::core::{ConnId, CoreRequestId, MasterCore, MasterEffect, MasterInput};
-use allotment_proto::allot::{self, agent_message};
-use allotment_proto::{features, mesos, scheduler};
+use allotment_master::internal::core::{
+    ConnId, CoreRequestId, MasterCore, MasterEffect, MasterInput,
+};
+use allotment_proto::internal::allot::AgentFeature;
+use allotment_proto::internal::allot::{self, agent_message};
+use allotment_proto::{mesos, scheduler};
 use allotment_types::{TaskId, Timestamp};
 
 use super::cores;
@@ -347,7 +350,7 @@ impl ReplayCluster {
                         let own = &mut it.agent.attributes;
                         (agent.attributes).retain(|it| own.iter().all(|own| own.name != it.name));
                         own.append(&mut agent.attributes);
-                        let feature = features::GPU_SHARES_BETWEEN_TEAMS_NUMBER;
+                        let feature = i32::from(AgentFeature::GpuSharesBetweenTeams);
                         (it.agent.features).extend(self.teams_share_gpus.then_some(feature));
                     }
                     let message = *message;

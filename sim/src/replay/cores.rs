@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use allotment_allocator::modules;
-use allotment_batch::core::{QueueCore, QueueSettings};
+use allotment_batch::internal::core::{QueueCore, QueueSettings};
 use allotment_framework_sdk::session::Session;
 use allotment_framework_sdk::{Capability, Config};
 use allotment_master::MasterConfig;
-use allotment_master::core::{CoreConfig, MasterCore, MasterRequest};
+use allotment_master::internal::core::{CoreConfig, MasterCore, MasterRequest};
 use allotment_proto::{allot, mesos};
 use allotment_types::{Fixed, ResourceName, Resources, Role, Timestamp};
 use fastrand::Rng;

@@ -1,6 +1,6 @@
 //! Errors of reading a trace, of changing a setting, and of a replay.
 
-use allotment_master::core::MasterRequestError;
+use allotment_master::internal::core::MasterRequestError;
 use allotment_types::text::TextError;
 
 use crate::error::SimulationError;
@@ -151,7 +151,7 @@ pub enum ReplayError {
     Master { reason: MasterRequestError },
     #[error("the queue rejected a request: {reason}")]
     Queue {
-        reason: allotment_batch::core::QueueRejection,
+        reason: allotment_batch::internal::core::QueueRejection,
     },
     #[error("the simulated cluster failed: {description}; please report this with the trace")]
     Cluster { description: String },

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use allotment_batch::core::NODES_MAX;
-use allotment_batch::submit::spec;
-use allotment_proto::allot::{ClusterSubmission, JobParallel, JobSpec, ProcRun, StringList};
+use allotment_batch::internal::core::NODES_MAX;
+use allotment_batch::internal::submit::spec;
+use allotment_proto::internal::allot::{
+    ClusterSubmission, JobParallel, JobSpec, ProcRun, StringList,
+};
 use allotment_types::Fixed;
 
 use super::setup::{

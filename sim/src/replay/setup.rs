@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_batch::core::JobOrder;
+use allotment_batch::internal::core::JobOrder;
 use allotment_proto::allot::{AccountView, AgentView, RoleView, ScalarView, SetAccountRequest};
 use allotment_proto::{pools, single_user};
 use allotment_types::Role;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use allotment_master::replica::ReplicaInput;
+use allotment_master::internal::replica::ReplicaInput;
 use allotment_raft::RaftMemberInput;
 use allotment_types::Timestamp;
 use fastrand::Rng;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use allotment_master::replica;
+use allotment_master::internal::replica;
 
 use super::group::MembershipGoal;
 use super::operators::{OperatorUndo, SimOperatorRequest};

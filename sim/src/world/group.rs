@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_master::replica::ReplicaInput;
+use allotment_master::internal::replica::ReplicaInput;
 use allotment_proto::allot;
 use allotment_raft::store::{InitialRaftState, MemoryDirectory, RaftStore};
 use allotment_raft::{MemberInfo, MembershipChange, RaftMemberInput};

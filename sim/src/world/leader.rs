@@ -1,9 +1,9 @@
 //! A leading master. Its core handles inputs, and the resulting messages are sent once they are
 //! durable and no other master can lead.
 
-use allotment_master::core as master;
-use allotment_master::replica::ReplicaInput;
-use allotment_master::replica::leadership::{Leadership, RegistryProposal};
+use allotment_master::internal::core as master;
+use allotment_master::internal::replica::ReplicaInput;
+use allotment_master::internal::replica::leadership::{Leadership, RegistryProposal};
 use allotment_types::Effects;
 
 use super::masters::SimMasterProcess;

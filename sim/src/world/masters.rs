@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use allotment_allocator::Allocator;
-use allotment_master::core::registry::MasterRegistry;
-use allotment_master::core::{self as master, CoreConfig, CoreRequestId, MasterCore};
-use allotment_master::replica::leadership::Leadership;
-use allotment_master::replica::{RegistryReplica, ReplicaEffect, ReplicaInput, entry};
+use allotment_master::internal::core::registry::MasterRegistry;
+use allotment_master::internal::core::{self as master, CoreConfig, CoreRequestId, MasterCore};
+use allotment_master::internal::replica::leadership::Leadership;
+use allotment_master::internal::replica::{RegistryReplica, ReplicaEffect, ReplicaInput, entry};
 use allotment_proto::mesos;
 use allotment_raft::store::{MemoryDirectory, RaftStore};
 use allotment_raft::{RaftMemberInput, RaftWrite};
@@ -364,7 +364,7 @@ impl SimWorld {
             agent_ping_interval: defaults.agent_ping_interval,
             agent_ping_misses: defaults.agent_ping_misses,
             agent_timeout: defaults.agent_timeout,
-            detection: allotment_master::core::DetectionConfig::default(),
+            detection: allotment_master::internal::core::DetectionConfig::default(),
             offer_timeout,
             allocation_coalesce: defaults.allocation_coalesce,
             allocation_interval: defaults.allocation_interval,

@@ -24,7 +24,7 @@ use std::time::Duration;
 use allotment_allocator::Allocator;
 use allotment_framework_sdk::Config;
 use allotment_framework_sdk::session::{self, Session};
-use allotment_master::core::CoreRequestId;
+use allotment_master::internal::core::CoreRequestId;
 use allotment_proto::allot;
 use allotment_types::{AgentId, FrameworkId, Resources, Timestamp};
 use bytes::Bytes;

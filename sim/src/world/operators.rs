@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_master::core as master;
+use allotment_master::internal::core as master;
 use allotment_proto::allot;
 use allotment_proto::allot::set_agent_request::Activity;
 use allotment_types::AgentId;

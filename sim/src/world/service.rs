@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_master::core::{self as master, ConnId};
+use allotment_master::internal::core::{self as master, ConnId};
 use allotment_types::FrameworkId;
 
 use super::{InvariantResult, SimWorld, WorldEvent};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::Config;
 use allotment_framework_sdk::session::Session;
-use allotment_master::core as master;
+use allotment_master::internal::core as master;
 
 use super::masters::SimMasterProcess;
 use super::{InvariantResult, SimComponent, SimWorld, WorldEvent};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use allotment_routes::wire::Canary;
+use allotment_routes::internal::wire::Canary;
 use axum::body::Body;
 use http::Request;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -1,6 +1,6 @@
 //! Changes of routes, certificates and settings while clients are connected.
 
-use allotment_routes::wire::NodeUpdate;
+use allotment_routes::internal::wire::NodeUpdate;
 
 use crate::harness::{TestClient, TestProxy, saying, serve};
 

@@ -4,10 +4,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use allotment_ingress::Proxy;
+use allotment_ingress::internal::Proxy;
 use allotment_proto::allot::{NetworkEndpoint, NetworkPeer, NetworkSettings, NetworkUpdate};
-use allotment_routes::wire::node_entry::Value;
-use allotment_routes::wire::{
+use allotment_routes::internal::wire::node_entry::Value;
+use allotment_routes::internal::wire::{
     Canary, HostCertificate, IngressSettings, NodeEntry, NodeSettings, NodeUpdate, PublishedRoutes,
     Route, ServedCertificate,
 };
@@ -28,7 +28,7 @@ use tokio_rustls::client::TlsStream;
 pub(crate) const HOST: &str = "shop.example";
 pub(crate) const HTTP_PORT: u16 = 18080;
 pub(crate) const HTTPS_PORT: u16 = 18443;
-const SERVICE: &str = "web.services.allot";
+pub(crate) const SERVICE: &str = "web.services.allot";
 
 pub(crate) struct TestProxy {
     pub(crate) proxy: Proxy,
@@ -40,11 +40,46 @@ pub(crate) struct TestProxy {
     _logs: tempfile::TempDir,
 }
 
+/// A loopback address that no other test has.
+pub(crate) fn own_address() -> Ipv4Addr {
+    static NEXT: AtomicU8 = AtomicU8::new(1);
+    let [_, _, high, low] = std::process::id().to_be_bytes();
+    Ipv4Addr::new(127, high | 0x80, low, NEXT.fetch_add(1, Ordering::Relaxed))
+}
+
+/// The part of the endpoint table about the proxy's own agent.
+pub(crate) fn this_agent() -> NetworkUpdate {
+    NetworkUpdate {
+        settings: Some(NetworkSettings {
+            agent_id: "here".into(),
+            ..NetworkSettings::default()
+        }),
+        peers: vec![NetworkPeer {
+            agent_id: "here".into(),
+            address: Some(Ipv4Addr::LOCALHOST.into()),
+            ..NetworkPeer::default()
+        }],
+        ..NetworkUpdate::default()
+    }
+}
+
+/// Adds or changes a task of [`SERVICE`] on that agent.
+pub(crate) fn task_update(task: &str, is_ready: bool) -> NetworkUpdate {
+    NetworkUpdate {
+        endpoints: vec![NetworkEndpoint {
+            id: format!("framework/{task}"),
+            agent_id: "here".into(),
+            ready: Some(is_ready),
+            names: vec![format!("tasks.{SERVICE}")],
+            ..NetworkEndpoint::default()
+        }],
+        ..NetworkUpdate::default()
+    }
+}
+
 impl TestProxy {
     pub(crate) async fn start() -> Self {
-        static NEXT: AtomicU8 = AtomicU8::new(1);
-        let [_, _, high, low] = std::process::id().to_be_bytes();
-        let address = Ipv4Addr::new(127, high | 0x80, low, NEXT.fetch_add(1, Ordering::Relaxed));
+        let address = own_address();
         let logs = tempfile::tempdir().unwrap();
         let mut test = Self {
             proxy: Proxy::start(logs.path()).unwrap(),
@@ -58,18 +93,7 @@ impl TestProxy {
             tasks: Vec::new(),
             _logs: logs,
         };
-        test.proxy.apply_table(NetworkUpdate {
-            settings: Some(NetworkSettings {
-                agent_id: "here".into(),
-                ..NetworkSettings::default()
-            }),
-            peers: vec![NetworkPeer {
-                agent_id: "here".into(),
-                address: Some(Ipv4Addr::LOCALHOST.into()),
-                ..NetworkPeer::default()
-            }],
-            ..NetworkUpdate::default()
-        });
+        test.proxy.apply_table(this_agent());
         test.configure(|_| {}).await;
         let complete = NodeUpdate {
             is_last: true,
@@ -109,16 +133,7 @@ impl TestProxy {
     }
 
     pub(crate) fn set_ready(&mut self, task: &str, is_ready: bool) {
-        self.proxy.apply_table(NetworkUpdate {
-            endpoints: vec![NetworkEndpoint {
-                id: format!("framework/{task}"),
-                agent_id: "here".into(),
-                ready: Some(is_ready),
-                names: vec![format!("tasks.{SERVICE}")],
-                ..NetworkEndpoint::default()
-            }],
-            ..NetworkUpdate::default()
-        });
+        self.proxy.apply_table(task_update(task, is_ready));
     }
 
     pub(crate) async fn route(&mut self, change: impl FnOnce(&mut Route)) {

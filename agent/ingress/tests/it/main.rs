@@ -5,6 +5,7 @@
 mod backends;
 mod changes;
 mod clients;
+mod compat;
 mod harness;
 mod protocols;
 mod requests;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_routes::wire::{AccessLogRequest, LogQuery, PathMatch};
+use allotment_routes::internal::wire::{AccessLogRequest, LogQuery, PathMatch};
 use axum::Router;
 use axum::body::{Body, Bytes};
 use http::Request;

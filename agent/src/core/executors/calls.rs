@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use allotment_proto::allot;
 use allotment_proto::convert::is_terminal;
 use allotment_proto::executor::{call, event};
+use allotment_proto::internal::allot;
 use allotment_proto::mesos::task_status::{Reason, Source};
 use allotment_proto::mesos::{self, TaskState};
 use allotment_types::{ExecutorId, FrameworkId, TaskId, Timestamp};

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use allotment_proto::allot;
 use allotment_proto::executor::event;
+use allotment_proto::internal::allot;
 use allotment_proto::mesos::framework_info::capability::Type as Capability;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};

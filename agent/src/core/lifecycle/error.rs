@@ -1,18 +1,18 @@
 //! Errors in the lifecycle of a task.
 
 use super::spec::{ARGUMENTS_MAX, HEADERS_MAX};
-use crate::core::check::CheckSpecError;
+use crate::internal::core::check::CheckSpecError;
 
 /// A task has an invalid lifecycle. The text follows "task X".
 #[derive(Debug, thiserror::Error)]
 #[error("has an invalid lifecycle: {error}")]
-pub(in crate::core) struct InvalidLifecycleError {
+pub(in crate::internal::core) struct InvalidLifecycleError {
     pub(super) error: LifecycleSpecError,
 }
 
 /// Why a task's lifecycle is rejected.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::core) enum LifecycleSpecError {
+pub(in crate::internal::core) enum LifecycleSpecError {
     #[error(transparent)]
     Time(#[from] TimeTooShortError),
     #[error("`stage` is {stage}; use MAIN, INIT or SIDECAR")]
@@ -32,7 +32,7 @@ pub(in crate::core) enum LifecycleSpecError {
 
 /// Why a probe or a hook is rejected.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::core) enum ProbeSpecError {
+pub(in crate::internal::core) enum ProbeSpecError {
     #[error(transparent)]
     Time(#[from] TimeTooShortError),
     #[error("`sleep_seconds` is only for hooks; use another action")]
@@ -67,7 +67,7 @@ pub(in crate::core) enum ProbeSpecError {
 /// A time in seconds is below its minimum.
 #[derive(Debug, thiserror::Error)]
 #[error("`{field}` is {value}; give {minimum} or more")]
-pub(in crate::core) struct TimeTooShortError {
+pub(in crate::internal::core) struct TimeTooShortError {
     pub(super) field: &'static str,
     pub(super) value: f64,
     pub(super) minimum: f64,
@@ -76,4 +76,4 @@ pub(in crate::core) struct TimeTooShortError {
 /// A group with lifecycles has no MAIN task.
 #[derive(Debug, thiserror::Error)]
 #[error("the group has only INIT and SIDECAR tasks; add a MAIN task")]
-pub(in crate::core) struct NoMainTaskError;
+pub(in crate::internal::core) struct NoMainTaskError;

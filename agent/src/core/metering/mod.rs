@@ -15,8 +15,8 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use allotment_proto::allot::agent_message::Message;
-use allotment_proto::allot::{UsageAccount, UsageRecorded, UsageReport};
+use allotment_proto::internal::allot::agent_message::Message;
+use allotment_proto::internal::allot::{UsageAccount, UsageRecorded, UsageReport};
 use allotment_proto::mesos;
 use allotment_proto::usage::OWNER_LABEL;
 use allotment_types::{FrameworkId, TaskId, Timestamp};

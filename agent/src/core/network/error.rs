@@ -8,7 +8,7 @@ use super::SEARCH_DOMAINS_MAX;
 
 /// Why the network settings of a container are rejected. The text follows "asks for".
 #[derive(Debug, thiserror::Error)]
-pub(in crate::core) enum NetworkRequestError {
+pub(in crate::internal::core) enum NetworkRequestError {
     #[error("{count} networks; the limit is 1")]
     TooManyNetworks { count: usize },
     #[error("a network of type USER without a name")]

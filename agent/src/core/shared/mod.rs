@@ -11,11 +11,3 @@ pub use allotment_containerizer::spec::shared::{
     SharedVolumeSet, SharedVolumeSpecError, VolumeFile, VolumeFileSet, VolumeFilesError,
     VolumeFilesSize, VolumePathError,
 };
-
-// These are the names of release 0.1.0.
-#[doc(hidden)]
-pub use self::{
-    FilesReplacement as Replacement, SharedVolumeCommand as SharedOrder,
-    SharedVolumeContents as Contents, SharedVolumeSet as Shared, VolumeFile as File,
-    VolumeFileSet as Files, VolumeFilesSize as Size,
-};

@@ -3,11 +3,12 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use allotment_proto::internal::allot;
 use allotment_proto::mesos::network_info::Protocol;
 use allotment_proto::mesos::task_status::{Reason, Source};
 use allotment_proto::mesos::{self, TaskState, TaskStatus};
 use allotment_proto::network::SERVICE;
-use allotment_proto::{allot, convert, details, policy};
+use allotment_proto::{convert, details, policy};
 use allotment_types::ExponentialBackoff;
 use allotment_types::Timestamp;
 

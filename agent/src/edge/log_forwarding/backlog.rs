@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::log_cursor::{LogCursor, LogPiece, LogPosition};
 use super::ForwardingCounters;
-use crate::core::LogSource;
+use crate::internal::core::LogSource;
 
 /// A longer line is sent in parts, which every transport can carry.
 const LINE_LEN_MAX: usize = 16 * 1024;

@@ -87,7 +87,7 @@ pub(super) fn syslog(hostname: &str, lines: &LogLines) -> impl Iterator<Item = S
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::LogSource;
+    use crate::internal::core::LogSource;
 
     #[test]
     fn names_cannot_leave_their_syslog_fields() {

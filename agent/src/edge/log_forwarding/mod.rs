@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use super::query::AgentQuery;
 use crate::config::LogDestination;
-use crate::core::LogSource;
+use crate::internal::core::LogSource;
 use backlog::LogBacklog;
 use collector::{CollectorConnection, DeliveryError};
 

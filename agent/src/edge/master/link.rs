@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use allotment_containerizer::supervisor::provision::Provisioner;
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::mesos::agent_info::Feature;
-use allotment_proto::partial_table::{ExtendedAgentMessage, ExtendedMasterMessage};
-use allotment_proto::{MESSAGE_LEN_MAX, allot};
+use allotment_proto::MESSAGE_LEN_MAX;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_client::AgentClient;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
 use futures_util::StreamExt;
 use futures_util::future::OptionFuture;
 use tokio::sync::{mpsc, watch};
@@ -20,7 +20,7 @@ use tonic::Request;
 use super::leader::{AgentLeaderConnection, LeaderFence};
 use super::network;
 use super::relay::{self, AgentRelay};
-use crate::core::AgentInput;
+use crate::internal::core::AgentInput;
 
 /// How many messages may be queued for a slow master. Beyond that the connection is closed, and
 /// re-registration restores what was lost.
@@ -30,7 +30,7 @@ const QUEUE_LEN: usize = 8192;
 #[derive(Debug)]
 pub(in super::super) struct MasterLink {
     pub(in super::super) session: u64,
-    outgoing: mpsc::Sender<ExtendedAgentMessage>,
+    outgoing: mpsc::Sender<allot::AgentMessage>,
     /// The queued bytes of executor messages, which are best effort.
     unreliable: Arc<AtomicUsize>,
     /// The agent is leaving, so errors at the end of the stream are not logged.
@@ -42,7 +42,7 @@ pub(in super::super) struct MasterLink {
 const UNRELIABLE_MAX: usize = 16 << 20;
 
 /// The size of a best-effort message; `None` for a message that must not be dropped.
-fn unreliable_len(message: &ExtendedAgentMessage) -> Option<usize> {
+fn unreliable_len(message: &allot::AgentMessage) -> Option<usize> {
     match &message.message {
         Some(allot::agent_message::Message::ExecutorMessage(message)) => Some(message.data.len()),
         _ => None,
@@ -121,7 +121,6 @@ impl MasterLink {
     }
 
     pub(in super::super) fn send(&self, message: allot::AgentMessage) -> Result<(), LinkQueueFull> {
-        let message = message.into();
         if let Some(len) = unreliable_len(&message) {
             // An executor that sends too much must not cause the agent to lose its connection.
             let waiting = self.unreliable.load(Ordering::Relaxed);
@@ -169,7 +168,7 @@ struct HostReportForwarder {
     host: watch::Receiver<allot::HostReport>,
     provisioner: Provisioner,
     /// Weak, because the stream ends when the link drops its sender.
-    outgoing: mpsc::WeakSender<ExtendedAgentMessage>,
+    outgoing: mpsc::WeakSender<allot::AgentMessage>,
 }
 
 impl HostReportForwarder {
@@ -180,7 +179,7 @@ impl HostReportForwarder {
             let report = Box::new(self.host.borrow_and_update().clone());
             // If the queue is full, the next report replaces this one.
             let message = Some(AgentMessageKind::Host(report));
-            let _ = outgoing.try_send(allot::AgentMessage { message }.into());
+            let _ = outgoing.try_send(allot::AgentMessage { message });
         }
     }
 }
@@ -203,7 +202,7 @@ async fn run(
     session: u64,
     master_url: &mut String,
     (fence, relay): (&LeaderFence, &AgentRelay),
-    (queue, unreliable): (mpsc::Receiver<ExtendedAgentMessage>, Arc<AtomicUsize>),
+    (queue, unreliable): (mpsc::Receiver<allot::AgentMessage>, Arc<AtomicUsize>),
     mut reports: HostReportForwarder,
     inputs: &mpsc::Sender<AgentInput>,
 ) -> Result<(), MasterLinkError> {
@@ -211,7 +210,7 @@ async fn run(
     let leader = leader.map_err(|error| MasterLinkError::Unreachable(error.to_string()))?;
     master_url.clone_from(&leader.url);
     let mut client =
-        tonic::client::Grpc::new(leader.channel.clone()).max_decoding_message_size(MESSAGE_LEN_MAX);
+        AgentClient::new(leader.channel.clone()).max_decoding_message_size(MESSAGE_LEN_MAX);
     let link_error = |status: tonic::Status| {
         let text = status_text(&status);
         if leader.record_redirect(&status) {
@@ -234,15 +233,7 @@ async fn run(
         }
         if let Some(AgentMessageKind::Register(register)) = &mut message.message {
             register.host = Some(Box::new(host.borrow().clone()));
-            let features = [
-                Feature::Startup,
-                Feature::ResizeVolume,
-                Feature::Groups,
-                Feature::Wrapper,
-            ];
-            register.agent.features.extend(features.map(i32::from));
-            (register.agent.features).push(allotment_proto::features::JOB_NODE_NUMBER);
-            (register.agent.features).push(allotment_proto::features::GROUP_CONTROL_NUMBER);
+            (register.agent.features).extend(super::super::platform::FEATURES);
             if let Some(url) = &relay_url {
                 relay::advertise(url, register);
             }
@@ -251,11 +242,7 @@ async fn run(
     });
     let mut request = Request::new(queue);
     leader.add_metadata(request.metadata_mut());
-    // The generated client knows only the released messages.
-    (client.ready().await).map_err(|error| MasterLinkError::Unreachable(describe(&error)))?;
-    let path = http::uri::PathAndQuery::from_static("/allot.v1.Agent/Connect");
-    let response = client.streaming(request, path, tonic_prost::ProstCodec::default());
-    let response = response.await.map_err(link_error)?;
+    let response = client.connect(request).await.map_err(link_error)?;
     leader.on_accepted(response.metadata());
     let (registered, is_registered) = tokio::sync::oneshot::channel();
     let (network_updates, updates) = mpsc::channel(network::UPDATE_QUEUE_LEN);
@@ -295,7 +282,7 @@ async fn run(
 async fn receive(
     session: u64,
     leader: &AgentLeaderConnection,
-    mut messages: tonic::Streaming<ExtendedMasterMessage>,
+    mut messages: tonic::Streaming<allot::MasterMessage>,
     registered: tokio::sync::oneshot::Sender<()>,
     (inputs, network_updates): (
         &mpsc::Sender<AgentInput>,

@@ -1,9 +1,8 @@
 //! The cluster network's part of a session: reports to the master, and the endpoint table from it.
 
 use allotment_containerizer::supervisor::provision::Provisioner;
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::{AgentMessage, NetworkApplied, NetworkUpdate};
-use allotment_proto::partial_table::ExtendedAgentMessage;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::{AgentMessage, NetworkApplied, NetworkUpdate};
 use tokio::sync::mpsc;
 
 /// Updates that may wait to be applied; with more, the agent stops reading from the master.
@@ -14,7 +13,7 @@ pub(super) const UPDATE_QUEUE_LEN: usize = 256;
 pub(super) async fn follow(
     provisioner: Provisioner,
     mut updates: mpsc::Receiver<NetworkUpdate>,
-    outgoing: mpsc::WeakSender<ExtendedAgentMessage>,
+    outgoing: mpsc::WeakSender<AgentMessage>,
 ) -> Option<()> {
     let networks = provisioner.opened_networks()?;
     let mut reports = networks.reports()?;
@@ -25,10 +24,7 @@ pub(super) async fn follow(
         let outgoing_message = tokio::select! {
             biased;
             // The first one must precede the report, which would get the whole table.
-            change = interest.next() => {
-                outgoing.upgrade()?.send(change?.into()).await.ok()?;
-                continue;
-            }
+            change = interest.next() => AgentMessageKind::NetworkInterest(change?),
             changed = reports.changed() => {
                 changed.ok()?;
                 AgentMessageKind::Network(reports.borrow_and_update().clone())
@@ -44,7 +40,7 @@ pub(super) async fn follow(
         };
         let message = Some(outgoing_message);
         let sender = outgoing.upgrade()?;
-        sender.send(AgentMessage { message }.into()).await.ok()?;
+        sender.send(AgentMessage { message }).await.ok()?;
     }
 }
 

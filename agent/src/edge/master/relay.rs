@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use allotment_client::channel::endpoint;
-use allotment_proto::allot::relay_client::RelayClient;
-use allotment_proto::allot::relay_event::Event;
-use allotment_proto::allot::{Register, RelayData, RelayEvent, RelayRequest};
 use allotment_proto::attributes::Attributes;
+use allotment_proto::internal::allot::relay_client::RelayClient;
+use allotment_proto::internal::allot::relay_event::Event;
+use allotment_proto::internal::allot::{Register, RelayData, RelayEvent, RelayRequest};
 use allotment_proto::pools;
 use allotment_security::incoming::PeerSocket;
 use allotment_security::{Credentials, Incoming, PrincipalKind};

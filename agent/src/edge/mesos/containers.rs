@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::input::AttachedInput;
 use super::required;
 use super::sessions::{MesosSessions, ProcessIoReceiver};
-use crate::core::{NestedCommandResult, NestedEnd};
+use crate::internal::core::{NestedCommandResult, NestedEnd};
 
 const RECORDIO: &str = "application/recordio";
 const MESSAGE_CONTENT_TYPE: &str = "message-content-type";

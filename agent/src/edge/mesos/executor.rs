@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use super::super::executors::{CallError, ExecutorService};
 use super::super::query::AgentQuery;
 use super::tokenless::TokenlessAuthenticator;
-use crate::core::ExecutorCallError;
+use crate::internal::core::ExecutorCallError;
 
 pub(in super::super) fn router(
     service: ExecutorService,

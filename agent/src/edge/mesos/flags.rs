@@ -4,7 +4,7 @@ use allotment_client::mesos::process::{duration_text, flag};
 use allotment_proto::mesos::Flag;
 
 use crate::config::{AgentConfig, Isolator};
-use crate::core::AgentCoreSettings;
+use crate::internal::core::AgentCoreSettings;
 
 /// Lists the settings that have a Mesos flag. `isolators` are the active ones.
 pub(in super::super) fn mesos_flags(

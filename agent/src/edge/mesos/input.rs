@@ -8,7 +8,7 @@ use allotment_proto::mesos;
 use tokio::sync::{OwnedMutexGuard, watch};
 
 use super::sessions::{MesosSessions, bad_request};
-use crate::core::ContainerId;
+use crate::internal::core::ContainerId;
 
 /// The input of a session or a task, which one connection holds at a time.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use allotment_types::ResourceName;
 
 use super::super::query::AgentQuery;
 use super::{AgentOperatorApi, query_event_loop};
-use crate::core::AgentOverview;
+use crate::internal::core::AgentOverview;
 
 impl AgentOperatorApi {
     pub(super) async fn overview(&self) -> Result<AgentOverview, Failure> {

@@ -21,7 +21,7 @@ use nix::fcntl::OFlag;
 
 use super::super::files::{ENTRIES_MAX, open_beneath, open_file};
 use super::{blocking, internal};
-use crate::core::{STANDALONE, SandboxId};
+use crate::internal::core::{STANDALONE, SandboxId};
 
 /// The most that one read returns: 16 pages, as in Mesos.
 const READ_MAX: u64 = 16 * 4096;

@@ -26,7 +26,7 @@ use super::super::attach::OutputStart;
 use super::super::exec::ExecService;
 use super::super::query::{ExecTarget, NestedWaitCondition};
 use super::input::{AttachedInput, InputHandle, TerminalInputClaim, size};
-use crate::core::{
+use crate::internal::core::{
     AttachableTask, ContainerId, ExecCommand, NestedCommand, NestedCommandResult, NestedEnd,
     NestedId, NestedKillMode, NestedState,
 };

@@ -6,7 +6,7 @@ use allotment_proto::mesos::agent_info::capability::Type as Capability;
 
 use super::AgentProcessInfo;
 use super::view::{AuthorizedAgentView, VisibleExecutor, VisibleFramework};
-use crate::core::ListedTaskStage;
+use crate::internal::core::ListedTaskStage;
 
 const CAPABILITIES: [Capability; 7] = [
     Capability::MultiRole,

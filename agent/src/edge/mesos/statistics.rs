@@ -12,7 +12,7 @@ use allotment_proto::mesos::{ExecutorInfo, ResourceStatistics};
 use super::super::query::AgentQuery;
 use super::view::AuthorizedAgentView;
 use super::{AgentOperatorApi, query_event_loop};
-use crate::core::{ContainerId, ContainerPart, ListedContainer};
+use crate::internal::core::{ContainerId, ContainerPart, ListedContainer};
 
 /// Selects the containers to list. Executors' containers are always listed.
 #[derive(Debug, Default)]

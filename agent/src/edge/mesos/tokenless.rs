@@ -16,7 +16,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::super::query::AgentQuery;
 use super::{blocking, query_event_loop};
-use crate::core::{ContainerId, TokenlessExecutor};
+use crate::internal::core::{ContainerId, TokenlessExecutor};
 
 /// How long a proof is reused for its connection: far less than inode numbers take to wrap around.
 const PROOF_LIFETIME: Duration = Duration::from_secs(60);

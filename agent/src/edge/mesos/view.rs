@@ -13,7 +13,7 @@ use allotment_types::{FrameworkId, Resources};
 
 use super::super::query::AgentQuery;
 use super::{AgentOperatorApi, blocking, query_event_loop};
-use crate::core::{
+use crate::internal::core::{
     AgentListing, ContainerId, ExecutorRunIds, ListedExecutor, ListedTask, ListedTaskStage,
 };
 
@@ -263,7 +263,7 @@ mod tests {
     use allotment_security::PrincipalKind;
 
     use super::*;
-    use crate::core::ListedFramework;
+    use crate::internal::core::ListedFramework;
 
     fn listing() -> AgentListing {
         let framework = FrameworkId::parse("f").unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_agent::core::{
+use allotment_agent::internal::core::{
     AgentEffect, AgentInput, CheckKind, CheckProbe, CheckProbeResult, ContainerId, Record,
 };
 use allotment_proto::mesos::task_status::Reason;

@@ -1,8 +1,8 @@
 //! Environment variables whose value is a secret.
 
-use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::executor::{call, event};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::mesos::environment::{Variable, variable};
 use allotment_proto::mesos::{self, TaskState, health_check, secret};
 

@@ -1,9 +1,10 @@
 //! Labels, and the requests of `group_control.proto`.
 
-use allotment_agent::core::AgentEffect;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
+use allotment_agent::internal::core::AgentEffect;
 use allotment_proto::groups::{BLOCKED, FIREWALL_EXECUTOR_ID, OOM_SCORE_ADJ, STDIN};
-use allotment_proto::{allot, json, mesos};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
+use allotment_proto::{json, mesos};
 use prost::Message as _;
 use serde_json::{Value, json};
 

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_agent::core::{
+use allotment_agent::internal::core::{
     AgentEffect, AgentInput, CheckKind, CheckProbeResult, ContainerId, ContainerLaunch,
     ContainerOutcome,
 };
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
-use allotment_proto::{allot, mesos};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
+use allotment_proto::mesos;
 use serde_json::Value;
 
 use super::{group_launch, lifecycle, with_lifecycle};

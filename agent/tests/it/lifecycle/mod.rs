@@ -8,8 +8,9 @@ mod probes;
 mod processes;
 mod restarts;
 
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
-use allotment_proto::{allot, json, mesos};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
+use allotment_proto::{json, mesos};
 use serde_json::Value;
 
 fn with_lifecycle(mut task: mesos::TaskInfo, lifecycle: &Value) -> mesos::TaskInfo {

@@ -1,6 +1,6 @@
 //! The order in which a group starts and stops, and what is rejected.
 
-use allotment_agent::core::CheckKind;
+use allotment_agent::internal::core::CheckKind;
 use allotment_proto::allot::lifecycle_status::Phase;
 use allotment_proto::mesos::TaskState;
 use serde_json::json;

@@ -1,6 +1,6 @@
 //! Probes and hooks.
 
-use allotment_agent::core::CheckKind;
+use allotment_agent::internal::core::CheckKind;
 use allotment_proto::mesos::TaskState;
 use serde_json::{Value, json};
 

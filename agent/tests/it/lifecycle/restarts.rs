@@ -1,6 +1,6 @@
 //! Restart policies, backoff, and the updates that they cause.
 
-use allotment_agent::core::{AgentInput, ContainerOutcome, UsageReading};
+use allotment_agent::internal::core::{AgentInput, ContainerOutcome, UsageReading};
 use allotment_proto::allot::LaunchStep;
 use allotment_proto::allot::lifecycle_status::Phase;
 use allotment_proto::details;

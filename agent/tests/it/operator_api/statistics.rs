@@ -1,7 +1,8 @@
 //! Containers and their resource usage.
 
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
-use allotment_proto::{allot, mesos};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
+use allotment_proto::mesos;
 use serde_json::{Value, json};
 
 use super::each;

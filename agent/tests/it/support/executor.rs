@@ -1,13 +1,13 @@
 //! Helpers that play a custom executor and a pod's containers against the agent's core.
 
-use allotment_agent::core::{
+use allotment_agent::internal::core::{
     AgentEffect, AgentInput, ContainerId, ContainerLaunch, ContainerOutcome, ExecutorCallError,
 };
-use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::convert::resources_to_wire;
 use allotment_proto::executor::{Call, Event, call, event};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::mesos::{self, TaskState};
 
 use super::story::{AgentCoreFixture, framework, task};

@@ -21,14 +21,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use allotment_agent::{AgentConfig, Isolation, LauncherCommand, RunningAgent};
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::agent_server::{Agent, AgentServer};
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
-use allotment_proto::allot::sandbox_client::SandboxClient;
 use allotment_proto::convert::{is_terminal, resources_to_wire};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::agent_server::{Agent, AgentServer};
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
+use allotment_proto::internal::allot::sandbox_client::SandboxClient;
+use allotment_proto::mesos;
 use allotment_proto::mesos::{TaskInfo, TaskState, TaskStatus};
 use allotment_proto::session::{HEIR, LEADER, SPREAD};
-use allotment_proto::{allot, mesos};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -72,8 +73,10 @@ impl Agent for AgentService {
         let (said, session) = (self.received.clone(), Arc::clone(&self.session));
         tokio::spawn(async move {
             while let Ok(Some(message)) = messages.message().await {
-                // A released master also skips newer messages, such as `NetworkInterest`.
-                if let Some(message) = message.message {
+                // This master has no endpoint table, so it ignores which part the agent wants.
+                if let Some(message) = message.message
+                    && !matches!(message, AgentMessageKind::NetworkInterest(_))
+                {
                     let _ = said.send(message);
                 }
             }
@@ -194,7 +197,7 @@ impl AgentTestMaster {
         session
             .send(Ok(allot::MasterMessage {
                 message,
-                term: None,
+                ..Default::default()
             }))
             .await
             .unwrap();

@@ -4,14 +4,14 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use allotment_agent::core::{
+use allotment_agent::internal::core::{
     AgentCore, AgentCoreSettings, AgentEffect, AgentInput, Checkpoint, ContainerId,
     ContainerOutcome, ExecutorSettings, LogBound, Record,
 };
-use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::convert::resources_to_wire;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::mesos::framework_info::{Capability, capability};
 use allotment_proto::mesos::{self, TaskState, TaskStatus};
 use allotment_types::Timestamp;
@@ -127,7 +127,7 @@ impl AgentCoreFixture {
         let (session, message) = (self.session, Some(message));
         let message = allot::MasterMessage {
             message,
-            term: None,
+            ..Default::default()
         };
         self.feed(AgentInput::Master { session, message });
     }

@@ -112,7 +112,7 @@ impl AgentSubprocess {
     }
 
     /// Restarts the agent and waits for its registration.
-    pub async fn returns(&mut self) -> allotment_proto::allot::Register {
+    pub async fn returns(&mut self) -> allotment_proto::internal::allot::Register {
         self.starts();
         let back = self.master.registration().await;
         assert_eq!(back.agent.id.as_ref().unwrap().value, AGENT);

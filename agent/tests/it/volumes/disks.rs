@@ -5,9 +5,9 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use allotment_agent::{AgentConfig, DeclaredResources};
-use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::convert::{resources_from_wire, resources_to_wire};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::agent_info::Feature;
 use allotment_types::Resources;
@@ -162,7 +162,7 @@ fn a_dedicated_disk_does_not_raise_the_sandbox_limit() {
     let mut task = shell("t", "true");
     let asked = own.completed(&Resources::EMPTY).plus(&resources("disk:2"));
     task.resources = resources_to_wire(&asked, None);
-    let confinement = allotment_agent::core::Confinement::for_task(&task).unwrap();
+    let confinement = allotment_agent::internal::core::Confinement::for_task(&task).unwrap();
     assert_eq!(confinement.disk_limit_bytes, Some(2 << 20));
 }
 

@@ -68,7 +68,7 @@ pub(crate) struct AgentSettings {
     /// The resources that it offers.
     pub(crate) resources: Resources,
     /// Whether and how it offers unused CPU as revocable.
-    pub(crate) oversubscription: Option<allotment_agent::core::Oversubscription>,
+    pub(crate) oversubscription: Option<allotment_agent::internal::core::Oversubscription>,
     /// The attributes by which frameworks can select it.
     pub(crate) attributes: Attributes,
     /// Its fault domain.

@@ -4,4 +4,4 @@ pub(crate) mod api;
 pub(super) mod placement;
 pub(crate) mod settings;
 
-pub(crate) use allotment_functions::definition::parse_reference as name;
+pub(crate) use allotment_functions::internal::definition::parse_reference as name;

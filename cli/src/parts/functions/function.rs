@@ -11,7 +11,7 @@ mod view;
 
 use std::process::ExitCode;
 
-use allotment_functions::definition::FunctionView;
+use allotment_functions::internal::definition::FunctionView;
 use hyper::Method;
 use serde_json::json;
 

@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use allotment_functions::archive;
-use allotment_functions::definition::{Code, Definition, JOB_RUNTIME};
+use allotment_functions::internal::definition::{Code, Definition, JOB_RUNTIME};
 use allotment_functions::link::LinkError;
 use allotment_functions::map::MapRun;
 use allotment_functions::map::joblog::FinishedItems;
@@ -62,7 +62,7 @@ fn temporary(
     definition
         .environment
         .extend(args.project.python_variable(project, image)?);
-    args.placement.options().apply(&mut definition);
+    definition.worker_options = args.placement.options();
     if definition.workers_max == Some(0) {
         return Err(usage(
             "a map cannot run with --max-workers 0; use 1 or more",

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use allotment_batch::internal::client::QueueCalls as _;
 use allotment_proto::allot::{
     GetDemandRequest, ListAccountsRequest, ListAgentsRequest, ListHistoryRequest, ListRolesRequest,
 };
@@ -110,14 +111,14 @@ fn read<T>(
 }
 
 async fn history(ctx: &CliContext) -> anyhow::Result<WorkloadTrace> {
-    let mut batch = queue::connect(ctx).await?;
+    let batch = queue::connect(ctx).await?;
     let mut request = ListHistoryRequest {
         whole: Some(true),
         ..Default::default()
     };
     let mut jobs = Vec::new();
     loop {
-        let answer = batch.client.list_history(request.clone()).await;
+        let answer = batch.queue().list_history(request.clone()).await;
         let page = answer.map_err(|s| batch.call_error(&s))?.into_inner();
         jobs.extend(page.jobs.into_iter().map(HistoryJob::from));
         request.before = page.next_before;
@@ -140,8 +141,8 @@ async fn present_setup(ctx: &CliContext, trace: &WorkloadTrace) -> anyhow::Resul
     setup.preempt_after = after.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
     // The accounts of another system's trace are not the queue's.
     if trace.format == TraceFormat::History {
-        let mut batch = queue::connect(ctx).await?;
-        let answer = batch.client.list_accounts(ListAccountsRequest {}).await;
+        let batch = queue::connect(ctx).await?;
+        let answer = batch.queue().list_accounts(ListAccountsRequest {}).await;
         let listed = answer.map_err(|s| batch.call_error(&s))?.into_inner();
         setup.set_accounts(&listed.accounts);
     }

@@ -9,5 +9,6 @@ mod choice;
 mod common;
 mod conflicts;
 mod packs;
+mod released;
 mod round_trip;
 mod selection;

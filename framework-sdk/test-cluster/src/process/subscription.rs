@@ -5,7 +5,7 @@ use std::sync::Arc;
 use allotment_framework_sdk::runtime::Input;
 use allotment_framework_sdk::session::{self, Effect, Session, Step};
 use allotment_framework_sdk::{Call, Config, Event, Extras, FrameworkId, SubscriptionEnd};
-use allotment_master::core::MasterInput;
+use allotment_master::internal::core::MasterInput;
 use allotment_proto::scheduler;
 
 use super::{AnyProcess as _, ProcessEnvironment, VirtualProcess};

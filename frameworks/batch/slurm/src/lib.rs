@@ -31,8 +31,8 @@ mod variables;
 
 use std::ffi::OsString;
 
-use allotment_batch::client::CommandOutput;
 use allotment_batch::condor::{Addresses, CondorPool, PoolConnector};
+use allotment_batch::internal::client::CommandOutput;
 use allotment_proto::pools::SITE_SLURM_VARIABLE;
 
 pub use node::main as node_main;

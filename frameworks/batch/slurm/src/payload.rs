@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 
-use allotment_batch::core::submit_machine::SubmitMachine;
+use allotment_batch::internal::core::submit_machine::SubmitMachine;
 use anyhow::Context as _;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use prost::Message as _;

@@ -1,8 +1,8 @@
 //! What `sacct` knows about the steps of a job. The first node's supervisor writes it, in pages that
 //! are attributes of the job.
 
-use allotment_batch::job_options::slurm::STEPS_PREFIX;
-use allotment_proto::allot::JobVariable;
+use allotment_batch::internal::job_options::slurm::STEPS_PREFIX;
+use allotment_proto::internal::allot::JobVariable;
 use serde::{Deserialize, Serialize};
 
 use crate::node::protocol::Exit;
@@ -63,7 +63,7 @@ impl StepRecord {
     pub(crate) fn node_numbers(&self) -> impl Iterator<Item = usize> {
         // A job can write its own attributes.
         let ranges = self.nodes.iter().flat_map(|(first, last)| *first..=*last);
-        ranges.take(allotment_batch::core::NODES_MAX as usize)
+        ranges.take(allotment_batch::internal::core::NODES_MAX as usize)
     }
 
     /// What its tasks have used on the first node, and on the others.

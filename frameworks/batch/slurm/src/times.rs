@@ -1,6 +1,6 @@
 //! Slurm's notations for durations and times. Times are Unix times in seconds.
 
-pub(crate) use allotment_batch::job_options::slurm::long_duration;
+pub(crate) use allotment_batch::internal::job_options::slurm::long_duration;
 use std::sync::LazyLock;
 
 use jiff::civil::{Date, DateTime, Time};

@@ -75,7 +75,7 @@ pub(crate) fn command(program: OsString, limits: &str) -> Command {
         return Command::new(program);
     }
     let mut command = Command::new(crate::node::own_program());
-    let node_command = allotment_batch::job_options::slurm::NODE_COMMAND;
+    let node_command = allotment_batch::internal::job_options::slurm::NODE_COMMAND;
     command.args([node_command, COMMAND, limits]).arg(program);
     command
 }

@@ -1,6 +1,6 @@
 //! Slurm's notations for counts, sizes, signals and job ids.
 
-use allotment_batch::job_options::array::ArrayIndices;
+use allotment_batch::internal::job_options::array::ArrayIndices;
 use allotment_batch::summary::JobReference;
 use nix::sys::signal::Signal;
 

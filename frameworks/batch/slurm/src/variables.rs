@@ -1,6 +1,6 @@
 //! The variables that Slurm sets for a job and for a step.
 
-use allotment_batch::job_options::slurm::NodeLaunch;
+use allotment_batch::internal::job_options::slurm::NodeLaunch;
 
 use crate::hostlist::{compress, repeated};
 use crate::node::ledger::StepPlan;

@@ -1,12 +1,13 @@
 //! Fair-share accounts.
 
-use allotment_proto::allot::{AccountView, ListAccountsRequest, SetAccountRequest};
+use allotment_proto::internal::allot::{AccountView, ListAccountsRequest, SetAccountRequest};
 
 use super::BatchConnection;
+use crate::internal::client::QueueCalls as _;
 
 /// Lists all accounts, best priority first.
 pub async fn all(batch: &mut BatchConnection) -> anyhow::Result<Vec<AccountView>> {
-    let answer = batch.client.list_accounts(ListAccountsRequest {}).await;
+    let answer = batch.queue().list_accounts(ListAccountsRequest {}).await;
     let answer = answer.map_err(|s| batch.call_error(&s))?.into_inner();
     let mut accounts = answer.accounts;
     accounts.sort_by(|a, b| a.priority.total_cmp(&b.priority));
@@ -15,7 +16,7 @@ pub async fn all(batch: &mut BatchConnection) -> anyhow::Result<Vec<AccountView>
 
 /// Changes an account.
 pub async fn set(batch: &mut BatchConnection, request: SetAccountRequest) -> anyhow::Result<()> {
-    let answer = batch.client.set_account(request).await;
+    let answer = batch.queue().set_account(request).await;
     answer.map_err(|s| batch.call_error(&s))?;
     Ok(())
 }

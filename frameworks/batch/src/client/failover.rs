@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::time::Duration;
 
-use allotment_proto::allot::{
+use allotment_proto::internal::allot::{
     ClusterSubmission, JobId, ReserveClustersRequest, ReserveClustersResponse, ShowJobRequest,
     SubmitJobsRequest, SubmittedCluster,
 };
@@ -17,15 +17,16 @@ use tonic::metadata::{BinaryMetadataValue, MetadataValue};
 use tonic::{Code, Request};
 
 use super::{BatchClientError, BatchConnection, CommandOutput, Connect};
-use crate::core::outside_machine::has_files;
-use crate::core::submit_machine::{ClusterPaths, SubmitMachine};
-use crate::job_options::array::ArrayIndices;
-use crate::local_files::{boot_id, identify_all};
-use crate::protocol::{
+use crate::internal::client::QueueCalls as _;
+use crate::internal::core::outside_machine::has_files;
+use crate::internal::core::submit_machine::{ClusterPaths, SubmitMachine};
+use crate::internal::job_options;
+use crate::internal::protocol::{
     ARRAY_HEADER, DEFERRED_HEADER, NO_RESERVATION, OPTIONAL_HEADER, ORIGIN_HEADER, SPOOLED_HEADER,
     UPLOAD_HEADER, is_expired, is_interrupted,
 };
-use crate::submit::spec;
+use crate::internal::submit::spec;
+use crate::local_files::{boot_id, identify_all};
 
 /// How long a call is repeated: several leader leases.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(45);
@@ -79,7 +80,7 @@ pub fn submit_request(clusters: Vec<ClusterSubmission>) -> Request<SubmitJobsReq
 
 /// This machine, as far as the files of these clusters are concerned.
 pub fn describe_machine(clusters: &[ClusterSubmission]) -> SubmitMachine {
-    let paths = clusters.iter().map(ClusterPaths::of_submission);
+    let paths = clusters.iter().map(ClusterPaths::of_cluster);
     let paths: BTreeSet<String> = paths.flat_map(|paths| paths.directories).collect();
     let host = nix::unistd::gethostname().unwrap_or_default();
     let mut origin = SubmitMachine {
@@ -148,7 +149,7 @@ pub(super) async fn submit_once(
                         Some(reserved) => reserved,
                         None => {
                             let reserved =
-                                batch.client.reserve_clusters(reservation.request()).await;
+                                batch.queue().reserve_clusters(reservation.request()).await;
                             reserved
                                 .map_err(|status| batch.call_error(&status))?
                                 .into_inner()
@@ -230,10 +231,11 @@ impl PreparedSubmission {
 
     /// A submission is atomic, so its first job stands for all.
     async fn has_arrived(&self, batch: &mut BatchConnection) -> anyhow::Result<bool> {
-        let array = (self.clusters.first()).and_then(|first| ArrayIndices::of(&first.template));
+        let array =
+            (self.clusters.first()).and_then(|first| job_options::array_indices(&first.template));
         let (cluster, proc) = (self.first_id(), array.map_or(0, |array| array.bounds().0));
         let job = JobId { cluster, proc };
-        match batch.client.show_job(ShowJobRequest { job }).await {
+        match batch.queue().show_job(ShowJobRequest { job }).await {
             Ok(_) => Ok(true),
             Err(status) if status.code() == Code::NotFound => Ok(false),
             Err(status) => Err(batch.call_error(&status)),
@@ -247,7 +249,7 @@ impl PreparedSubmission {
     ) -> anyhow::Result<Vec<SubmittedCluster>> {
         let log = self.clusters.iter().find_map(AwaitedLog::of);
         let request = submit_request(self.clusters.clone());
-        match batch.client.submit_jobs(request).await {
+        match batch.queue().submit_jobs(request).await {
             Ok(response) => {
                 if let Some(log) = log
                     && response.metadata().contains_key(DEFERRED_HEADER)
@@ -256,7 +258,7 @@ impl PreparedSubmission {
                 }
                 if response.metadata().contains_key(SPOOLED_HEADER)
                     && (self.clusters.iter())
-                        .any(|it| has_files(it) || crate::project::is_in(&it.template))
+                        .any(|it| has_files(it) || crate::internal::project::is_in(&it.template))
                     && let Some(first) = response.get_ref().clusters.first()
                 {
                     output.note(&format!(

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::io::BufRead as _;
 use std::path::{Path, PathBuf};
 
-use allotment_proto::allot::{JobActionRequest, JobId, JobSelection, ListHistoryRequest};
+use allotment_proto::internal::allot::{JobActionRequest, JobId, JobSelection, ListHistoryRequest};
 
 use super::summaries::resuming;
 use super::{BatchConnection, Connect, spool};
-use crate::core::outside_machine::{SUBMIT_HOST, is_spooled_automatically};
-use crate::job_options;
-use crate::project::NOTES_PREFIX;
+use crate::internal::client::QueueCalls as _;
+use crate::internal::core::outside_machine::is_spooled_automatically;
+use crate::internal::job_options;
+use crate::internal::project::NOTES_PREFIX;
 
 /// This many jobs are removed with one call. After an interruption they are fetched again.
 const REMOVAL_BATCH: usize = 500;
@@ -90,7 +91,7 @@ async fn remove(
     mut removal: JobActionRequest,
 ) -> anyhow::Result<()> {
     while !removal.selection.jobs.is_empty() {
-        let Err(status) = batch.client.remove_jobs(removal.clone()).await else {
+        let Err(status) = batch.queue().remove_jobs(removal.clone()).await else {
             break;
         };
         // The queue removes jobs without output by itself, and one unknown job fails the call.
@@ -98,7 +99,9 @@ async fn remove(
             list(batch, &removal.selection).await
         })
         .await?;
-        if left.len() == removal.selection.jobs.len() && !crate::protocol::is_interrupted(&status) {
+        if left.len() == removal.selection.jobs.len()
+            && !crate::internal::protocol::is_interrupted(&status)
+        {
             return Err(batch.call_error(&status));
         }
         removal.selection.jobs = left.iter().map(|it| it.id).collect();
@@ -112,7 +115,7 @@ pub async fn is_waiting(batch: &mut BatchConnection, selection: &JobSelection) -
         limit: Some(1),
         ..left_in_queue(selection)
     };
-    let page = batch.client.list_history(request).await;
+    let page = batch.queue().list_history(request).await;
     let mut jobs = page.into_iter().flat_map(|it| it.into_inner().jobs);
     jobs.any(|job| job.spec.is_some_and(|it| it.spool.is_some()))
 }
@@ -140,7 +143,7 @@ async fn list(
 ) -> anyhow::Result<Vec<SpooledJob>> {
     let (mut request, mut jobs) = (left_in_queue(selection), Vec::new());
     loop {
-        let page = batch.client.list_history(request.clone()).await;
+        let page = batch.queue().list_history(request.clone()).await;
         let page = page.map_err(|it| batch.call_error(&it))?.into_inner();
         jobs.extend(page.jobs.into_iter().filter_map(|job| {
             let spec = job.spec.filter(|it| it.spool.is_some())?;
@@ -150,7 +153,7 @@ async fn list(
                     proc: job.proc,
                 },
                 is_automatic: is_spooled_automatically(&spec),
-                host: job_options::get(&spec, SUBMIT_HOST),
+                host: job_options::of(&spec).submit_host.clone(),
                 directory: spec.initial_dir().into(),
             })
         }));

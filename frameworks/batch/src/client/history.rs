@@ -1,9 +1,9 @@
 //! The fields that `allot job history -o json` adds for `allot sim replay`.
 
-use allotment_proto::allot::JobSpec;
+use allotment_proto::internal::allot::JobSpec;
 use serde::{Deserialize, Serialize};
 
-use crate::submit::spec;
+use crate::internal::submit::spec;
 
 /// The parts of a job's description that a replay needs, and that a `JobView` does not print.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! Parsing of job ids.
 
-use allotment_proto::allot::JobId;
+use allotment_proto::internal::allot::JobId;
 
 use super::BatchClientError;
 

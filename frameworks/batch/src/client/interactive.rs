@@ -1,9 +1,10 @@
 //! What the commands for interactive jobs share.
 
-use allotment_proto::allot::{JobActionRequest, JobSelection};
+use allotment_proto::internal::allot::{JobActionRequest, JobSelection};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::Connect;
+use crate::internal::client::QueueCalls as _;
 
 /// SIGHUP, SIGINT and SIGTERM. While they are listened for, they no longer end the process.
 #[derive(Debug)]
@@ -46,8 +47,8 @@ pub async fn remove_cluster(queue: &dyn Connect, cluster: u32) -> anyhow::Result
         reason: Some("its interactive client has left".to_owned()),
         ..JobActionRequest::default()
     };
-    let mut batch = queue.connect().await?;
-    match batch.client.remove_jobs(request).await {
+    let batch = queue.connect().await?;
+    match batch.queue().remove_jobs(request).await {
         Err(status) if status.code() != tonic::Code::NotFound => Err(batch.call_error(&status)),
         _ => Ok(()),
     }

@@ -79,8 +79,26 @@ impl Interceptor for UserHeaderInterceptor {
     }
 }
 
-/// The gRPC client.
+/// The released gRPC client, which knows a job's options only as policies.
 pub type BatchGrpcClient = BatchClient<InterceptedService<Channel, UserHeaderInterceptor>>;
+
+/// The gRPC client.
+pub type QueueClient =
+    crate::wire::batch_client::BatchClient<InterceptedService<Channel, UserHeaderInterceptor>>;
+
+/// Gives the gRPC client of a connection.
+pub trait QueueCalls {
+    /// A client that shares the connection's channel.
+    fn queue(&self) -> QueueClient;
+}
+
+impl QueueCalls for BatchConnection {
+    fn queue(&self) -> QueueClient {
+        QueueClient::new(self.channel.clone())
+            .max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX)
+            .max_encoding_message_size(allotment_proto::MESSAGE_LEN_MAX)
+    }
+}
 
 /// Turns the status of a failed call into an error, given the queue's address.
 pub type StatusToError = fn(&str, &tonic::Status) -> anyhow::Error;
@@ -88,6 +106,7 @@ pub type StatusToError = fn(&str, &tonic::Status) -> anyhow::Error;
 /// A client of the batch framework, with the framework's URL.
 #[derive(Debug)]
 pub struct BatchConnection {
+    #[cfg_attr(clippy, deprecated = "only for released programs; use `queue()`")]
     pub client: BatchGrpcClient,
     channel: InterceptedService<Channel, UserHeaderInterceptor>,
     pub(crate) url: String,
@@ -97,6 +116,7 @@ pub struct BatchConnection {
 
 impl BatchConnection {
     /// A client on a channel to `url`, for the user that runs this process.
+    #[cfg_attr(clippy, expect(deprecated, reason = "the released field"))]
     pub fn new(channel: Channel, url: String, status_to_error: StatusToError) -> Self {
         let user = BinaryMetadataValue::from_bytes(user().as_bytes());
         let channel = InterceptedService::new(channel, UserHeaderInterceptor(user));
@@ -125,11 +145,3 @@ impl BatchConnection {
         last.unwrap_or_else(PoisonError::into_inner).take()
     }
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{
-    BatchClientError as Failure, BatchConnection as Batch, BatchGrpcClient as Client,
-    CommandOutput as Output, OutputTone as Tone, StatusToError as Explain,
-    UserHeaderInterceptor as AsUser, parse_job as one,
-};

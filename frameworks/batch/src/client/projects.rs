@@ -12,7 +12,9 @@ use tonic::{Code, Request, Status};
 
 use super::failover::Reconnection;
 use super::{BatchConnection, Connect, user};
-use crate::project::{LIST_PATH, PRUNE_PATH, ProjectCall, ProjectReply, SnapshotView, UPLOAD_PATH};
+use crate::internal::project::{
+    LIST_PATH, PRUNE_PATH, ProjectCall, ProjectReply, SnapshotView, UPLOAD_PATH,
+};
 
 /// How often the queue may report missing chunks. A prune or a takeover can make it ask again.
 const ROUNDS_MAX: u32 = 5;

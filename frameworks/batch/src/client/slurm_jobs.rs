@@ -1,6 +1,6 @@
 //! The calls that only Slurm's commands make.
 
-use allotment_proto::allot::{JobActionResponse, JobId};
+use allotment_proto::internal::allot::{JobActionResponse, JobId};
 use http::uri::PathAndQuery;
 use tonic::{Code, Request, Status};
 

@@ -6,18 +6,19 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use allotment_proto::allot::{
+use allotment_proto::internal::allot::{
     ClusterSubmission, FilePiece, JobId, ShowJobRequest, SpoolFilesRequest,
 };
 use anyhow::Context as _;
 
 use super::BatchConnection;
-use crate::core::outside_machine::{self, AUTOMATIC_SPOOL, OutsideRejection};
-use crate::core::{job::n_nodes, spool};
 use crate::file_chunks::{self, CHUNK_BYTES_MAX, FileChunks};
-use crate::project::ResultsArchive;
-use crate::submit::spec;
-use crate::table::{ROWS_FILE, ROWS_SPOOL};
+use crate::internal::client::QueueCalls as _;
+use crate::internal::core::outside_machine::{self, AUTOMATIC_SPOOL, OutsideRejection};
+use crate::internal::core::{job::n_nodes, spool};
+use crate::internal::project::ResultsArchive;
+use crate::internal::submit::spec;
+use crate::internal::table::{ROWS_FILE, ROWS_SPOOL};
 
 /// The maximum number of chunks per call. Each may cost the queue a disk write.
 const CHUNKS_PER_CALL_MAX: usize = 200;
@@ -83,7 +84,7 @@ async fn send_as(
             pieces,
         };
         batch
-            .client
+            .queue()
             .spool_files(request)
             .await
             .map_err(|s| batch.call_error(&s))?;
@@ -123,7 +124,7 @@ pub(super) async fn send_rows(
                 spool: spool.clone(),
                 pieces: pieces.to_vec(),
             };
-            let sent = batch.client.spool_files(request).await;
+            let sent = batch.queue().spool_files(request).await;
             sent.map_err(|status| batch.call_error(&status))?;
         }
     }
@@ -136,7 +137,7 @@ pub(crate) async fn fetch(
     batch: &mut BatchConnection,
     job: JobId,
 ) -> anyhow::Result<Option<tonic::Status>> {
-    let mut pieces = match batch.client.fetch_output(ShowJobRequest { job }).await {
+    let mut pieces = match batch.queue().fetch_output(ShowJobRequest { job }).await {
         Err(status) if status.code() == tonic::Code::PermissionDenied => return Ok(Some(status)),
         answer => answer.map_err(|s| batch.call_error(&s))?.into_inner(),
     };

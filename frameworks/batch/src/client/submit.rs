@@ -4,17 +4,18 @@
 use std::io::Read as _;
 use std::path::Path;
 
-use allotment_proto::allot::{
+use allotment_proto::internal::allot::{
     ClusterSubmission, JobSpec, JobVariable, ReserveClustersResponse, SubmittedCluster,
 };
 use anyhow::Context as _;
 
 use super::failover::{Reservation, submit_once};
 use super::{BatchClientError, BatchConnection, CommandOutput, Connect, user};
-use crate::job_options::array::ArrayIndices;
-use crate::job_options::slurm::SlurmJob;
-use crate::protocol::NO_RESERVATION;
-use crate::submit::{self, LocalSubmitEnvironment, Submission, SubmissionForm, SubmitFileError};
+use crate::internal::job_options;
+use crate::internal::protocol::NO_RESERVATION;
+use crate::internal::submit::{
+    self, LocalSubmitEnvironment, Submission, SubmissionForm, SubmitFileError,
+};
 
 /// Reserves cluster ids, expands the file again and submits its jobs. A first expansion is needed
 /// to count the clusters, and the second to give `$(ClusterId)` its real value.
@@ -110,8 +111,8 @@ pub async fn submit_cluster(
     output: &dyn CommandOutput,
     cluster: &ClusterSubmission,
 ) -> anyhow::Result<Vec<SubmittedCluster>> {
-    let array = ArrayIndices::of(&cluster.template);
-    let reservation = match array.filter(|_| SlurmJob::describes(&cluster.template)) {
+    let array = job_options::array_indices(&cluster.template);
+    let reservation = match array.filter(|_| job_options::is_slurm(&cluster.template)) {
         Some(array) => Reservation::Array(array.count()),
         None => Reservation::Optional,
     };
@@ -216,7 +217,3 @@ pub(crate) fn assemble_submit_text(
     }
     lines.join("\n") + "\n"
 }
-
-// Release 0.1.0 has this name.
-#[doc(hidden)]
-pub use self::SubmitFileSource as Source;

@@ -1,12 +1,13 @@
 //! Reads [summaries](crate::summary), and waits for jobs.
 
-use allotment_proto::allot::{JobSelection, WaitJobsRequest};
+use allotment_proto::internal::allot::{JobSelection, WaitJobsRequest};
 use http::uri::PathAndQuery;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::failover::Reconnection;
 use super::{BatchConnection, Connect};
-use crate::protocol::{COMPLETING_HEADER, is_interrupted};
+use crate::internal::client::QueueCalls as _;
+use crate::internal::protocol::{COMPLETING_HEADER, is_interrupted};
 use crate::summary::{
     SUMMARIZE_PATH, SiteSummary, SummaryPage, SummaryRequest, USER_LIMITS_HEADER,
 };
@@ -78,7 +79,7 @@ impl BatchConnection {
         Ok(all)
     }
 
-    /// The agents and teams. It fails with a queue that would ignore [`crate::job_options`].
+    /// The agents and teams. It fails with a queue that would ignore [`crate::internal::job_options`].
     pub async fn site(&self) -> anyhow::Result<SiteSummary> {
         let request = SummaryRequest {
             site: true,
@@ -122,7 +123,7 @@ pub async fn wait_for_cluster(
             clusters: vec![cluster],
             ..JobSelection::default()
         };
-        let events = batch.client.wait_jobs(WaitJobsRequest { selection }).await;
+        let events = batch.queue().wait_jobs(WaitJobsRequest { selection }).await;
         let mut events = events.map_err(|it| batch.call_error(&it))?.into_inner();
         *reconnection = Reconnection::default();
         while (events.message().await.map_err(|it| batch.call_error(&it))?).is_some() {}

@@ -1,7 +1,7 @@
 //! HTCondor-style option parsing: options take one or two dashes and can be abbreviated to any
 //! prefix.
 
-use crate::client::BatchClientError;
+use crate::internal::client::BatchClientError;
 
 /// The values that an option takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 
-use allotment_proto::allot::{JobClusterView, JobView};
+use allotment_proto::internal::allot::{JobClusterView, JobView};
 
 use super::dags::Dags;
 use super::tables::date;
-use crate::client::CommandOutput;
+use crate::internal::client::CommandOutput;
 
 /// The number of jobs in the queue by state.
 #[derive(Debug, Clone, Copy, Default)]

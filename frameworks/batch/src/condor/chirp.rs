@@ -5,9 +5,9 @@ use std::io::{self, Read, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_proto::allot::batch_client::BatchClient;
-use allotment_proto::allot::chirp_request::Operation;
-use allotment_proto::allot::{ChirpFile, ChirpRequest, JobVariable};
+use allotment_proto::internal::allot::batch_client::BatchClient;
+use allotment_proto::internal::allot::chirp_request::Operation;
+use allotment_proto::internal::allot::{ChirpFile, ChirpRequest, JobVariable};
 use allotment_security::credentials::Material;
 use allotment_security::{Credentials, PrincipalKind};
 use anyhow::{Context as _, bail};
@@ -16,11 +16,11 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 
 use super::PoolConnector;
-use crate::client::CommandOutput;
-use crate::core::chirp::is_unrestricted;
 use crate::edge::chirp::CHIRP_REPLICAS_VARIABLE;
 use crate::file_chunks::CHUNK_BYTES_MAX;
-use crate::protocol::is_interrupted;
+use crate::internal::client::CommandOutput;
+use crate::internal::core::chirp::is_unrestricted;
+use crate::internal::protocol::is_interrupted;
 use crate::{CHIRP_CA_VARIABLE, CHIRP_VARIABLE};
 
 const USAGE: &str = "usage: condor_chirp COMMAND, one of

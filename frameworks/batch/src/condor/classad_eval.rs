@@ -7,7 +7,7 @@ use allotment_classads::{AdEnvironment, AdExpression, ClassAd};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use crate::client::{BatchClientError, CommandOutput};
+use crate::internal::client::{BatchClientError, CommandOutput};
 
 const USAGE: &str = "usage: classad_eval [-file FILE] [-target-file FILE] [-quiet] \
                      EXPRESSION|ASSIGNMENTS...";
@@ -59,7 +59,7 @@ fn parse(text: &str) -> Option<AdExpression> {
 fn read_ad(option: &str, file: Option<String>) -> anyhow::Result<ClassAd> {
     let file =
         file.ok_or_else(|| BatchClientError::Usage(format!("{option} needs a file name")))?;
-    let text = crate::client::files::read_text("the ClassAd file", Path::new(&file))?;
+    let text = crate::internal::client::files::read_text("the ClassAd file", Path::new(&file))?;
     if let Some(AdExpression::Ad(ad)) = parse(&text) {
         return Ok(ad);
     }

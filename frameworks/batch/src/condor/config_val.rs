@@ -10,10 +10,10 @@ use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
 
 use super::args::{CondorArgs, OptionArity};
 use super::{CondorPool, hostname};
-use crate::client::{BatchClientError, CommandOutput, user};
 use crate::dag::rescue;
 use crate::dag::runner::SCRIPTS_MAX;
-use crate::submit::branches::VERSION;
+use crate::internal::client::{BatchClientError, CommandOutput, user};
+use crate::internal::submit::branches::VERSION;
 
 /// The options of `condor_config_val`.
 pub(super) const OPTIONS: &[(&str, OptionArity)] = &[

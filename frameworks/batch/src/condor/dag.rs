@@ -5,11 +5,13 @@ use std::process::ExitCode;
 
 use super::CondorPool;
 use super::args::{CondorArgs, OptionArity};
-use crate::client::submit::{SubmitFileSource, assemble_submit_text, expand, submit_file};
-use crate::client::{BatchClientError, CommandOutput};
 use crate::dag::rescue;
 use crate::dag::runner::{DagJournal, DagRunOptions, check, dag_submit_file, remove_if_present};
-use crate::submit::SubmissionForm;
+use crate::internal::client::submit::{
+    SubmitFileSource, assemble_submit_text, expand, submit_file,
+};
+use crate::internal::client::{BatchClientError, CommandOutput};
+use crate::internal::submit::SubmissionForm;
 
 /// The options of `condor_submit_dag`.
 pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
@@ -68,7 +70,8 @@ pub(super) async fn run(
         );
     }
     let inserted = command_line.value("insert_sub_file").map(Path::new);
-    let inserted = inserted.map(|path| crate::client::files::read_text("the file to insert", path));
+    let inserted =
+        inserted.map(|path| crate::internal::client::files::read_text("the file to insert", path));
     let inserted = inserted.transpose()?.unwrap_or_default();
     let file = match file
         .rsplit_once('/')

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use allotment_classads::{AdExpression, AdValue};
-use allotment_proto::allot::{JobClusterView, JobSelection, JobView};
+use allotment_proto::internal::allot::{JobClusterView, JobSelection, JobView};
 
 use super::job_filter::first_jobs;
-use crate::client::BatchConnection;
+use crate::internal::client::BatchConnection;
 
 /// Node counts of a DAG.
 #[derive(Debug, Clone, Copy, Default)]
@@ -112,7 +112,7 @@ impl Dags {
 
 #[cfg(test)]
 mod tests {
-    use allotment_proto::allot::JobId;
+    use allotment_proto::internal::allot::JobId;
 
     use super::*;
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-use crate::client::BatchClientError;
+use crate::internal::client::BatchClientError;
 
 /// The event numbers that change a job or a cluster.
 pub(super) mod code {

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use allotment_classads::{AdExpression, ClassAd};
-use allotment_proto::allot::{JobView, ListHistoryRequest};
+use allotment_proto::internal::allot::{JobView, ListHistoryRequest};
 
 use super::CondorPool;
 use super::args::{CondorArgs, OptionArity};
@@ -11,7 +11,8 @@ use super::job_filter::JobFilter;
 use super::print::{self, AdPrinter};
 use super::tables::{DateCache, JobListing};
 use super::userlog;
-use crate::client::{BatchConnection, CommandOutput, parse};
+use crate::internal::client::QueueCalls as _;
+use crate::internal::client::{BatchConnection, CommandOutput, parse};
 
 /// The options of `condor_history`, in addition to those of [`AdPrinter`].
 pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
@@ -94,7 +95,7 @@ impl HistoryScan<'_> {
         // The queue returns the newest page first, so reading forwards needs all of them.
         let mut pages = Vec::new();
         loop {
-            let answer = batch.client.list_history(request.clone()).await;
+            let answer = batch.queue().list_history(request.clone()).await;
             let mut page = answer.map_err(|s| batch.call_error(&s))?.into_inner();
             if is_forwards {
                 page.jobs.reverse();

@@ -4,17 +4,18 @@ use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_proto::allot::{
+use allotment_proto::internal::allot::{
     FileTransfer, JobId, JobSpec, JobView, ProcRun, ShowJobRequest, StringList,
 };
 use anyhow::bail;
 
 use super::{CondorPool, TaskCommand};
-use crate::client::interactive::{InterruptSignals, remove_cluster, user_shell};
-use crate::client::submit::submit_cluster;
-use crate::client::{BatchClientError, CommandOutput};
-use crate::core::sharing::expects_transfer;
-use crate::submit::{Submission, spec};
+use crate::internal::client::QueueCalls as _;
+use crate::internal::client::interactive::{InterruptSignals, remove_cluster, user_shell};
+use crate::internal::client::submit::submit_cluster;
+use crate::internal::client::{BatchClientError, CommandOutput};
+use crate::internal::core::sharing::expects_transfer;
+use crate::internal::submit::{Submission, spec};
 
 /// Goes before the submit file, which need not name a program.
 pub(super) const DEFAULT_PROGRAM: &str = "executable = /bin/sh\n";
@@ -41,7 +42,7 @@ fn wait_instead(job: &mut JobSpec) {
     let items = vec!["-c".to_owned(), JOB_SCRIPT.to_owned()];
     job.arguments = Some(StringList { items });
     (job.input, job.output, job.error, job.max_retries) = (None, None, None, None);
-    crate::job_options::set(job, "OnExitRemove", true);
+    crate::internal::job_options::set_policy(job, "OnExitRemove", true);
 }
 
 pub(super) async fn run(
@@ -59,7 +60,7 @@ pub(super) async fn run(
     let directory = if is_in_place { job.initial_dir() } else { "." }.to_owned();
     // An image has its own paths.
     let is_passed = |name: &str| {
-        !crate::core::is_run_variable(name) && (job.container.is_none() || name == "TERM")
+        !crate::internal::core::is_run_variable(name) && (job.container.is_none() || name == "TERM")
     };
     let own = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
@@ -114,7 +115,7 @@ pub(super) async fn run(
 
 /// Waits until the program of a cluster's first job runs.
 async fn started_task(pool: &dyn CondorPool, cluster: u32) -> anyhow::Result<String> {
-    let (mut batch, mut delay) = (pool.connect().await?, POLL / 10);
+    let (batch, mut delay) = (pool.connect().await?, POLL / 10);
     loop {
         let request = crate::summary::SummaryRequest {
             jobs: vec![crate::summary::JobReference {
@@ -134,7 +135,7 @@ async fn started_task(pool: &dyn CondorPool, cluster: u32) -> anyhow::Result<Str
             return Ok(task);
         }
         let answer = batch
-            .client
+            .queue()
             .show_job(ShowJobRequest {
                 job: JobId { cluster, proc: 0 },
             })

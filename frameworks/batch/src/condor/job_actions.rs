@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use allotment_classads::ClassAd;
-use allotment_proto::allot::{
+use allotment_proto::internal::allot::{
     EditJobsRequest, JobActionRequest, JobActionResponse, JobId, JobSelection, JobSpec,
     JobVariable, JobVariables,
 };
@@ -12,8 +12,9 @@ use allotment_proto::allot::{
 use super::args::{CondorArgs, OptionArity};
 use super::job_filter::{JobFilter, for_each_page, last_finished, left_in_queue};
 use super::{CondorPool, Tool};
-use crate::client::{BatchClientError, BatchConnection, CommandOutput, parse};
-use crate::submit::edit;
+use crate::internal::client::QueueCalls as _;
+use crate::internal::client::{BatchClientError, BatchConnection, CommandOutput, parse};
+use crate::internal::submit::edit;
 
 /// The options of these commands.
 pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
@@ -158,7 +159,7 @@ fn reason(tool: Tool, args: &CondorArgs) -> String {
         _ => "via condor_rm",
     };
     let reason = args.value("reason").unwrap_or(via);
-    format!("{reason} (by user {})", crate::client::user())
+    format!("{reason} (by user {})", crate::internal::client::user())
 }
 
 /// The selected jobs, as HTCondor's messages name them.
@@ -239,29 +240,29 @@ impl JobActionRun {
                     selection: selection.clone(),
                     changes,
                 };
-                batch.client.edit_jobs(request).await
+                batch.queue().edit_jobs(request).await
             }
             (None, Tool::Remove) => {
                 batch
-                    .client
+                    .queue()
                     .remove_jobs(action_request(selection.clone()))
                     .await
             }
             (None, Tool::Hold) => {
                 batch
-                    .client
+                    .queue()
                     .hold_jobs(action_request(selection.clone()))
                     .await
             }
             (None, Tool::Release) => {
                 batch
-                    .client
+                    .queue()
                     .release_jobs(action_request(selection.clone()))
                     .await
             }
             (None, _) => {
                 batch
-                    .client
+                    .queue()
                     .vacate_jobs(action_request(selection.clone()))
                     .await
             }
@@ -312,8 +313,8 @@ async fn select_matching(
                 proc: job.proc,
             }));
     }
-    let request = allotment_proto::allot::ListClustersRequest {};
-    let answer = batch.client.list_clusters(request).await;
+    let request = allotment_proto::internal::allot::ListClustersRequest {};
+    let answer = batch.queue().list_clusters(request).await;
     let clusters = answer
         .map_err(|s| batch.call_error(&s))?
         .into_inner()
@@ -364,8 +365,8 @@ async fn select_by_owner(
     tool: Tool,
     owner: &str,
 ) -> anyhow::Result<JobSelection> {
-    let request = allotment_proto::allot::ListClustersRequest {};
-    let answer = batch.client.list_clusters(request).await;
+    let request = allotment_proto::internal::allot::ListClustersRequest {};
+    let answer = batch.queue().list_clusters(request).await;
     let clusters = answer
         .map_err(|s| batch.call_error(&s))?
         .into_inner()
@@ -419,7 +420,7 @@ async fn add_to_priority(
             ..JobSpec::default()
         };
         batch
-            .client
+            .queue()
             .edit_jobs(EditJobsRequest { selection, changes })
             .await
             .map_err(|s| batch.call_error(&s))?;

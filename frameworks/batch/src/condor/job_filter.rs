@@ -1,15 +1,16 @@
 //! Job selection for commands, with ads reduced to the attributes that a command needs.
 
 use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
-use allotment_proto::allot::{
+use allotment_proto::internal::allot::{
     JobClusterView, JobId, JobSelection, JobView, ListHistoryRequest, ListJobsRequest,
 };
 use jiff::Timestamp;
 
 use super::args::CondorArgs;
 use super::print::{self, AdPrinter};
-use crate::client::{BatchConnection, parse, user};
-use crate::core::job_ad;
+use crate::internal::client::QueueCalls as _;
+use crate::internal::client::{BatchConnection, parse, user};
+use crate::internal::core::job_ad;
 
 /// The jobs that a command selects.
 #[derive(Debug)]
@@ -198,7 +199,7 @@ pub(super) async fn for_each_page(
         ..ListJobsRequest::default()
     };
     let fetch_page = |request: &ListJobsRequest| {
-        let (mut client, request) = (batch.client.clone(), request.clone());
+        let (mut client, request) = (batch.queue(), request.clone());
         tokio::spawn(async move { client.list_jobs(request).await })
     };
     let mut next = Some(fetch_page(&request));
@@ -252,7 +253,7 @@ pub(super) async fn first_jobs(
             whole: Some(with_details),
             ..ListJobsRequest::default()
         };
-        let answer = batch.client.list_jobs(request).await;
+        let answer = batch.queue().list_jobs(request).await;
         let page = answer.map_err(|s| batch.call_error(&s))?.into_inner();
         let n_read = match page.jobs.last().filter(|_| page.more) {
             Some(last) => chunk.partition_point(|cluster| cluster.cluster <= last.cluster),
@@ -277,7 +278,7 @@ pub(super) async fn left_in_queue(
     };
     let (mut left, mut more) = (Vec::new(), job_filter.states.is_empty());
     while more {
-        let answer = batch.client.list_history(request.clone()).await;
+        let answer = batch.queue().list_history(request.clone()).await;
         let page = answer.map_err(|s| batch.call_error(&s))?.into_inner();
         (request.before, more) = (page.next_before, page.more);
         for view in page.jobs {
@@ -304,7 +305,7 @@ pub(super) async fn last_finished(
         limit: Some(1),
         ..ListHistoryRequest::default()
     };
-    let answer = batch.client.list_history(request).await;
+    let answer = batch.queue().list_history(request).await;
     Ok(answer
         .map_err(|s| batch.call_error(&s))?
         .into_inner()

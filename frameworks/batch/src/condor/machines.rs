@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
-use allotment_proto::allot::{AgentView, ListClustersRequest, ResourcesView};
+use allotment_proto::internal::allot::{AgentView, ListClustersRequest, ResourcesView};
 use allotment_types::Resources;
 use jiff::Timestamp;
 
@@ -12,8 +12,9 @@ use super::args::{CondorArgs, OptionArity};
 use super::print::{self, AdPrinter};
 use super::tables::format_duration;
 use super::{CondorPool, hostname};
-use crate::client::CommandOutput;
-use crate::core::{machine, scalar};
+use crate::internal::client::CommandOutput;
+use crate::internal::client::QueueCalls as _;
+use crate::internal::core::{machine, scalar};
 
 /// The options of `condor_status`.
 pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
@@ -71,8 +72,8 @@ fn machine_ad(agent: &AgentView, is_remainder: bool) -> ClassAd {
 
 /// Ads with the job counts of the queue, or of each submitter if `by_owner` is set.
 async fn queue_ads(ctx: &dyn CondorPool, by_owner: bool) -> anyhow::Result<Vec<ClassAd>> {
-    let (mut batch, host) = (ctx.connect().await?, hostname());
-    let answer = batch.client.list_clusters(ListClustersRequest {}).await;
+    let (batch, host) = (ctx.connect().await?, hostname());
+    let answer = batch.queue().list_clusters(ListClustersRequest {}).await;
     let mut counts: BTreeMap<String, [u32; 3]> = (!by_owner)
         .then(|| (host.clone(), [0; 3]))
         .into_iter()

@@ -42,11 +42,12 @@ mod watch;
 
 use std::process::ExitCode;
 
-use allotment_proto::allot::{JobId, JobView, ReadJobLogRequest, ShowJobRequest};
+use allotment_proto::internal::allot::{JobId, JobView, ReadJobLogRequest, ShowJobRequest};
 use futures_util::future::LocalBoxFuture;
 
-use crate::client::{BatchClientError, CommandOutput, parse_job, spool};
-use crate::submit::branches::VERSION;
+use crate::internal::client::QueueCalls as _;
+use crate::internal::client::{BatchClientError, CommandOutput, parse_job, spool};
+use crate::internal::submit::branches::VERSION;
 use args::{CondorArgs, OptionArity};
 use job_filter::JobFilter;
 
@@ -288,9 +289,9 @@ async fn tail(
         stderr: args.has_option("stderr"),
         follow: args.has_option("follow"),
     };
-    let mut batch = ctx.connect().await?;
+    let batch = ctx.connect().await?;
     let follow = request.follow;
-    let answer = batch.client.read_job_log(request).await;
+    let answer = batch.queue().read_job_log(request).await;
     let mut chunks = answer.map_err(|s| batch.call_error(&s))?.into_inner();
     let mut tail_bytes: Vec<u8> = Vec::new();
     while let Some(chunk) = chunks.message().await.map_err(|s| batch.call_error(&s))? {
@@ -311,8 +312,8 @@ async fn ssh_to_job(ctx: &dyn CondorPool, args: &CondorArgs) -> anyhow::Result<E
     let request = ShowJobRequest {
         job: only_job(args)?,
     };
-    let mut batch = ctx.connect().await?;
-    let answer = batch.client.show_job(request).await;
+    let batch = ctx.connect().await?;
+    let answer = batch.queue().show_job(request).await;
     let job = answer.map_err(|s| batch.call_error(&s))?.into_inner();
     let task = job.task_id.filter(|_| job.state == "running");
     let task = task.ok_or_else(|| {
@@ -327,7 +328,7 @@ async fn ssh_to_job(ctx: &dyn CondorPool, args: &CondorArgs) -> anyhow::Result<E
         stderr: true,
         follow: false,
     };
-    if let Err(status) = batch.client.read_job_log(request).await
+    if let Err(status) = batch.queue().read_job_log(request).await
         && status.code() == tonic::Code::PermissionDenied
     {
         return Err(batch.call_error(&status));

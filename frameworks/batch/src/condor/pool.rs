@@ -1,13 +1,13 @@
 //! The commands' interface to the cluster. The caller handles discovery, authentication and
 //! connections.
 
-use allotment_proto::allot::AgentView;
+use allotment_proto::internal::allot::AgentView;
 use allotment_security::Credentials;
 use futures_util::future::LocalBoxFuture;
 use tonic::transport::Channel;
 
 use super::args::CondorArgs;
-use crate::client::Connect;
+use crate::internal::client::Connect;
 
 /// The addresses that a command's options name.
 #[derive(Debug, Clone, PartialEq, Eq)]

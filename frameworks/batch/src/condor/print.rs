@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
 
 use super::args::{CondorArgs, OptionArity};
-use crate::client::{BatchClientError, CommandOutput};
+use crate::internal::client::{BatchClientError, CommandOutput};
 
 /// The options that select the output format.
 pub(super) const OPTIONS: [(&str, OptionArity); 9] = [

@@ -5,7 +5,9 @@ use std::fmt::Write as _;
 use std::process::ExitCode;
 
 use allotment_classads::ClassAd;
-use allotment_proto::allot::{JobClusterView, JobId, JobView, ListClustersRequest, ShowJobRequest};
+use allotment_proto::internal::allot::{
+    JobClusterView, JobId, JobView, ListClustersRequest, ShowJobRequest,
+};
 use jiff::Zoned;
 
 use super::args::{CondorArgs, OptionArity};
@@ -17,7 +19,8 @@ use super::print::AdPrinter;
 use super::tables::{DateCache, JobListing, date};
 use super::userlog;
 use super::{CondorPool, hostname};
-use crate::client::{BatchClientError, BatchConnection, CommandOutput, user};
+use crate::internal::client::QueueCalls as _;
+use crate::internal::client::{BatchClientError, BatchConnection, CommandOutput, user};
 
 /// The options of `condor_q`, in addition to those of [`AdPrinter`].
 pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
@@ -143,7 +146,7 @@ impl QueueQuery<'_> {
 
     async fn load_clusters(&mut self) -> anyhow::Result<()> {
         if let JobSource::Queue(batch) = &mut self.source {
-            let answer = batch.client.list_clusters(ListClustersRequest {}).await;
+            let answer = batch.queue().list_clusters(ListClustersRequest {}).await;
             self.clusters = answer
                 .map_err(|s| batch.call_error(&s))?
                 .into_inner()
@@ -364,7 +367,7 @@ impl QueueQuery<'_> {
         let batch = self.queue("-analyze")?;
         for job in ids {
             let head = format!("{:03}.{:03}:  ", job.cluster, job.proc);
-            let answer = batch.client.why_job(ShowJobRequest { job }).await;
+            let answer = batch.queue().why_job(ShowJobRequest { job }).await;
             let explanation = answer.map_err(|s| batch.call_error(&s))?.into_inner();
             output.line(&format!(
                 "{head}{}",

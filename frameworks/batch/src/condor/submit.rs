@@ -3,14 +3,16 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use allotment_proto::allot::JobView;
+use allotment_proto::internal::allot::JobView;
 
 use super::args::{CondorArgs, OptionArity};
 use super::{CondorPool, interactive};
-use crate::client::submit::{SubmitFileSource, assemble_submit_text, expand, submit_file};
-use crate::client::{BatchClientError, CommandOutput};
-use crate::core::job_ad;
-use crate::submit::{Submission, SubmissionForm, spec};
+use crate::internal::client::submit::{
+    SubmitFileSource, assemble_submit_text, expand, submit_file,
+};
+use crate::internal::client::{BatchClientError, CommandOutput};
+use crate::internal::core::job_ad;
+use crate::internal::submit::{Submission, SubmissionForm, spec};
 
 /// The options of `condor_submit`.
 pub(super) const OPTIONS: &[(&str, OptionArity)] = &[

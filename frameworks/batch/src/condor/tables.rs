@@ -2,12 +2,12 @@
 
 use std::fmt::Write as _;
 
-use allotment_proto::allot::JobView;
+use allotment_proto::internal::allot::JobView;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use crate::client::CommandOutput;
-use crate::client::files::base_name;
+use crate::internal::client::CommandOutput;
+use crate::internal::client::files::base_name;
 
 /// `6/21 22:51`, in local time.
 pub(super) fn date(seconds: f64) -> String {

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use allotment_classads::ClassAd;
-use allotment_proto::allot::JobView;
+use allotment_proto::internal::allot::JobView;
 
 use super::event_log::{EventLogReader, ParsedLogEvent, code};
 use super::job_filter::JobFilter;
 use super::log_state::LoggedJobStatus;
-use crate::client::user;
-use crate::core::job_ad;
+use crate::internal::client::user;
+use crate::internal::core::job_ad;
 
 /// The attributes that follow from events, or that HTCondor gives a placeholder.
 const ATTRIBUTES: [&str; 30] = [

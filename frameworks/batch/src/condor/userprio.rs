@@ -2,13 +2,13 @@
 
 use std::process::ExitCode;
 
-use allotment_proto::allot::SetAccountRequest;
+use allotment_proto::internal::allot::SetAccountRequest;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 use super::CondorPool;
 use super::args::{CondorArgs, OptionArity};
-use crate::client::{BatchClientError, CommandOutput, account};
+use crate::internal::client::{BatchClientError, CommandOutput, account};
 
 /// The options of `condor_userprio`.
 pub(super) const OPTIONS: &[(&str, OptionArity)] = &[

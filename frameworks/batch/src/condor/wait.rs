@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::args::{CondorArgs, OptionArity};
 use super::event_log::{EventLogReader, ParsedLogEvent, code};
 use super::log_state::LogState;
-use crate::client::{BatchClientError, CommandOutput, parse};
+use crate::internal::client::{BatchClientError, CommandOutput, parse};
 
 /// The options of `condor_wait`.
 pub(super) const OPTIONS: &[(&str, OptionArity)] = &[

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_framework_sdk::demand::UserStanding;
-use allotment_proto::allot::{AccountView, SetAccountRequest};
+use allotment_proto::internal::allot::{AccountView, SetAccountRequest};
 use allotment_types::share::ShareRatio;
 use allotment_types::{ResourceName, Resources, Timestamp};
 

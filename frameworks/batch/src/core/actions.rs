@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use allotment_framework_sdk::Call;
-use allotment_proto::allot::JobSelection;
+use allotment_proto::internal::allot::JobSelection;
 use allotment_types::Timestamp;
 
 use super::event_log::JobLogEvent;

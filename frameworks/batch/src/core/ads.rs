@@ -5,7 +5,7 @@
 
 use allotment_classads::{AdExpression, AdValue};
 use allotment_framework_sdk::Offer;
-use allotment_proto::allot::JobSpec;
+use allotment_proto::internal::allot::JobSpec;
 use allotment_types::Timestamp;
 
 use super::autoclusters::{attributes, platform};

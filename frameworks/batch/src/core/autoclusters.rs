@@ -13,18 +13,18 @@ use std::sync::Arc;
 
 use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd, matches, rank};
 use allotment_framework_sdk::Offer;
-use allotment_proto::allot::JobSpec;
 use allotment_proto::features;
+use allotment_proto::internal::allot::JobSpec;
 use allotment_types::{AttributeValue, Fixed, ResourceName, Resources};
 
 use super::accounts::FairShareAccounts;
 use super::charges::JobCharge;
 use super::job::{JobCluster, JobSize};
 use super::limits::{LimitShare, shares};
-use crate::job_options::nodes::SIZED_AT_START;
-use crate::job_options::{SLURM_NODES, policy_text};
-use crate::submit::spec;
-use crate::submit::values::positive_amount;
+use crate::internal::job_options;
+use crate::internal::job_options::nodes::SIZED_AT_START;
+use crate::internal::submit::spec;
+use crate::internal::submit::values::positive_amount;
 
 /// The number of autoclusters that are retained even if no job uses them.
 const RETAINED_MIN: usize = 256;
@@ -229,10 +229,10 @@ fn requirements_ad(
     if cluster.partition.is_some() {
         ad.insert(NEEDS_SUPERVISOR, AdExpression::Literal(AdValue::Bool(true)));
     }
-    if crate::project::is_in(&cluster.template) {
+    if crate::internal::project::is_in(&cluster.template) {
         ad.insert(NEEDS_PROJECTS, AdExpression::Literal(AdValue::Bool(true)));
     }
-    if policy_text(spec, SLURM_NODES).is_some() {
+    if job_options::of(spec).node_sizing.is_some() {
         ad.insert(SIZED_AT_START, AdExpression::Literal(AdValue::Bool(true)));
     }
     let mut pending_names = Vec::new();
@@ -264,7 +264,7 @@ pub fn machine(
     let mut put = |name: &str, value: AdValue| ad.insert(name, AdExpression::Literal(value));
     let number = |n: u64| AdValue::Int(i64::try_from(n).unwrap_or(i64::MAX));
     put("MyType", AdValue::Text("Machine".into()));
-    let [major, minor, patch] = crate::submit::branches::VERSION;
+    let [major, minor, patch] = crate::internal::submit::branches::VERSION;
     let version = format!("$CondorVersion: {major}.{minor}.{patch} BuildID: Allotment $");
     put("CondorVersion", AdValue::Text(version.into()));
     put("Machine", AdValue::Text(hostname.into()));

@@ -1,6 +1,6 @@
 //! What running jobs are charged to their accounts and owners.
 
-use allotment_proto::allot::JobSpec;
+use allotment_proto::internal::allot::JobSpec;
 use allotment_types::TaskId;
 
 use super::job::{AccountCharge, ActiveRun, BatchJob, JobKey, JobSize};

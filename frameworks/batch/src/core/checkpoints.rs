@@ -4,7 +4,7 @@
 //! that is persisted, the previous checkpoint is discarded, and every later run starts from the new
 //! one, on any agent.
 
-use allotment_proto::allot::JobSpec;
+use allotment_proto::internal::allot::JobSpec;
 use allotment_types::Timestamp;
 
 use super::event_log::JobLogEvent;

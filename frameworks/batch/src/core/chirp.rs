@@ -1,6 +1,6 @@
 //! The changes that a running job can make to itself through `condor_chirp`.
 
-use allotment_proto::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
+use allotment_proto::internal::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
 use allotment_types::{TaskId, Timestamp};
 
 use super::error::InvalidQueueRequest;
@@ -84,7 +84,3 @@ impl QueueCore {
         Ok(answer)
     }
 }
-
-// Release 0.1.0 has this name.
-#[doc(hidden)]
-pub use self::is_unrestricted as is_open;

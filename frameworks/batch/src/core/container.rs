@@ -7,7 +7,7 @@ use allotment_framework_sdk::Command;
 use allotment_framework_sdk::api::ContainerInfo;
 use allotment_images::apptainer::is_path;
 use allotment_images::name::NameError;
-use allotment_proto::allot::JobContainer;
+use allotment_proto::internal::allot::JobContainer;
 use allotment_proto::mesos;
 use allotment_proto::mesos::container_info::docker_info::{Network, PortMapping};
 use allotment_proto::mesos::container_info::{DockerInfo, Type};

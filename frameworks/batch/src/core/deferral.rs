@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use allotment_framework_sdk::schedule::{MISSED_AFTER, Timetable, TimetableError};
-use allotment_proto::allot::JobSpec;
+use allotment_proto::internal::allot::JobSpec;
 use allotment_types::Timestamp;
 
 use super::QueueCore;
 use super::dependencies::DependencyState;
 use super::job::{BatchJobState, JobKey};
-use crate::job_options::policy_text;
+use crate::internal::job_options::policy_text;
 
 /// The attributes of a cron schedule, in the order of cron's fields.
 pub(crate) const CRON_ATTRIBUTES: [&str; 5] = [

@@ -11,8 +11,8 @@ use allotment_types::Timestamp;
 
 use super::job::{JobCluster, JobKey};
 use super::{QueueCore, QueueRecord};
-use crate::job_options::dependency::{Dependencies, DependencyKind, JobCondition};
-use crate::job_options::{self, DEPENDENCIES, REMOVE_IF_UNSATISFIABLE};
+use crate::internal::job_options;
+use crate::internal::job_options::dependency::{Dependencies, DependencyKind, JobCondition};
 
 /// How many ranges of recently failed jobs are remembered. They cover the moment between a
 /// submission's look into the history and its arrival here.
@@ -72,15 +72,14 @@ fn all_of(cluster: u32) -> std::ops::RangeInclusive<JobKey> {
 impl JobDependencies {
     /// Registers a cluster if it has dependencies, and returns whether it does.
     pub(super) fn register(&mut self, id: u32, cluster: &JobCluster) -> bool {
-        let text: Option<String> = job_options::get(&cluster.template, DEPENDENCIES);
-        let Some(dependencies) = text.and_then(|text| text.parse::<Dependencies>().ok()) else {
+        let Some(dependencies) = job_options::dependencies(&cluster.template) else {
             return false;
         };
         let conditions = dependencies.conditions.iter();
         (self.watches).extend(conditions.map(|it| (it.cluster, watched_event(it), id)));
         let dependent = DependentCluster {
             dependencies,
-            removes: job_options::get(&cluster.template, REMOVE_IF_UNSATISFIABLE) == Some(true),
+            removes: job_options::of(&cluster.template).remove_if_unsatisfiable(),
             shared: DependencyState::Waiting,
             predecessor: None,
         };

@@ -1,6 +1,6 @@
 //! Changes to the description of submitted jobs. They apply from the next run on.
 
-use allotment_proto::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
+use allotment_proto::internal::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
 use prost::Message as _;
 
 use super::error::InvalidQueueRequest;
@@ -9,13 +9,13 @@ use super::job::{BatchJobState, JobKey};
 use super::plugins::scheme;
 use super::submit::{check_length, check_spec};
 use super::{QueueCore, QueueRejection, QueueReply, QueueTicket};
-use crate::submit::{edit, spec};
+use crate::internal::submit::{edit, spec};
 
 /// The most bytes of edits that one job accumulates.
 const EDITS_MAX: usize = 1024 * 1024;
 
-/// `before` with `changes` on top. Attributes and policies are merged by name.
-pub(super) fn merge_changes(before: &JobSpec, changes: &JobSpec) -> JobSpec {
+/// `before` with `changes` on top. Attributes, policies and options are merged by name.
+pub(crate) fn merge_changes(before: &JobSpec, changes: &JobSpec) -> JobSpec {
     let merge = |before: &Option<JobVariables>, changes: &Option<JobVariables>| {
         let mut merged = before.clone();
         for variable in changes.iter().flat_map(|list| &list.items) {
@@ -32,6 +32,12 @@ pub(super) fn merge_changes(before: &JobSpec, changes: &JobSpec) -> JobSpec {
     JobSpec {
         attributes: merge(&before.attributes, &changes.attributes),
         policies: merge(&before.policies, &changes.policies),
+        options: match (before.options.clone(), changes.options.clone()) {
+            (Some(old), Some(new)) => {
+                Some(Box::new(crate::internal::job_options::merge(*old, *new)))
+            }
+            (old, new) => old.or(new),
+        },
         ..spec::overlay(before, changes)
     }
 }
@@ -113,6 +119,7 @@ pub(super) fn validate_changes(changes: JobSpec) -> Result<JobSpec, InvalidQueue
         requirements: None,
         rank: None,
         policies: None,
+        options: None,
         limits: None,
         max_running: None,
         max_idle: None,

@@ -9,8 +9,8 @@ use super::container::JobContainerError;
 use super::job::JobKey;
 use super::machine_macros::UndefinedMachineMacro;
 use super::submit::NODES_MAX;
-use crate::submit::error::JobEditError;
-use crate::table::{JobTableError, MARKS_MAX};
+use crate::internal::submit::error::JobEditError;
+use crate::internal::table::{JobTableError, MARKS_MAX};
 
 /// Why the queue rejects a request as invalid.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]

@@ -194,7 +194,7 @@ impl QueueCore {
         let job_log = self.own_log(key);
         let (template, job_log) = (&cluster.template, job_log.as_deref());
         let spooled = job_log.and(template.spool.as_ref()).map(|_| {
-            JobFileAccess::for_cluster(&self.settings.spool_dir, key.cluster, template).log(key)
+            JobFileAccess::of_cluster(&self.settings.spool_dir, key.cluster, template).log(key)
         });
         let (paths, user) = match template.spool {
             Some(_) => ([spooled.as_deref(), None], None),
@@ -512,7 +512,3 @@ fn bytes(out: &mut String, sent: u64, names: &[&str]) {
         let _infallible = writeln!(out, "\t{count}  -  {name}");
     }
 }
-
-// Release 0.1.0 has this name.
-#[doc(hidden)]
-pub use self::JobLogEvent as Event;

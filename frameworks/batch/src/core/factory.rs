@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_proto::allot::{JobSpec, JobView};
+use allotment_proto::internal::allot::{JobSpec, JobView};
 use allotment_types::Timestamp;
 
 use super::event_log::JobLogEvent;

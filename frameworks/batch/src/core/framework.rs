@@ -4,7 +4,9 @@ use allotment_framework_sdk::Event;
 use allotment_framework_sdk::runtime::{
     self, Explanation, Framework, InputOf, Query, Start, StepOf,
 };
-use allotment_proto::allot::{JobSelection, JobSpec, SetAccountRequest, SubmitJobsRequest};
+use allotment_proto::internal::allot::{
+    JobSelection, JobSpec, SetAccountRequest, SubmitJobsRequest,
+};
 use allotment_types::{FrameworkId, TaskId, Timestamp};
 
 use super::chirp::Chirp;
@@ -204,7 +206,3 @@ pub(crate) fn about_cluster(cluster: u32, batch_name: &str, state: &str) -> Expl
         ..Explanation::default()
     }
 }
-
-// Release 0.1.0 has this name.
-#[doc(hidden)]
-pub use self::QueueRequest as Request;

@@ -20,7 +20,7 @@ use super::layouts::name_order;
 use super::matching::{HOLD_UNDEFINED_EXPRESSION, JobPlacement};
 use super::offer_remainder::OfferRemainder;
 use super::slurm::allocated_node;
-use crate::submit::spec;
+use crate::internal::submit::spec;
 
 /// The interval between reviews of held offers: long enough for the master to offer all free
 /// resources.

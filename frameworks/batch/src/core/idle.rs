@@ -206,10 +206,6 @@ impl IdleJobs {
     }
 }
 
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{IdleJobs as Idle, IdleOrderKey as Place};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,6 +1,6 @@
 //! The Java universe: a class or jar file becomes a command line of the agent's `java`.
 
-use allotment_proto::allot::{JobSpec, StringList};
+use allotment_proto::internal::allot::{JobSpec, StringList};
 
 use super::launch::base_name;
 

@@ -12,17 +12,17 @@ use std::sync::Arc;
 
 use allotment_classads::{AdExpression, AdValue};
 use allotment_framework_sdk::Call;
-use allotment_proto::allot::{FileTransfer, JobSpec};
+use allotment_proto::internal::allot::{FileTransfer, JobSpec};
 use allotment_types::{AgentId, Fixed, ResourceName, Resources, TaskId, Timestamp};
 
 use super::eviction::Eviction;
 use super::limits::LimitShare;
 use super::sharing::DirectFileAccess;
 use super::submit_machine::SubmitMachine;
-use crate::job_options::array::ArrayIndices;
-use crate::job_options::{ARRAY_THROTTLE, policy_text};
-use crate::submit::spec;
-use crate::table::{self, IndexedJobTable, JobTableRow};
+use crate::internal::job_options;
+use crate::internal::job_options::array::ArrayIndices;
+use crate::internal::submit::spec;
+use crate::internal::table::{self, IndexedJobTable, JobTableRow};
 
 /// `cluster.proc`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -206,12 +206,12 @@ impl JobCluster {
         let has_constraints = |spec: &JobSpec| {
             let shares = spec.limits.is_some()
                 || spec.max_running.is_some()
-                || policy_text(spec, ARRAY_THROTTLE).is_some()
+                || job_options::of(spec).array_throttle.is_some()
                 || spec::custom_resources(spec).next().is_some();
             spec.requirements.is_some() || spec.rank.is_some() || shares
         };
         self.partition.is_some()
-            || crate::project::is_in(&self.template)
+            || crate::internal::project::is_in(&self.template)
             || has_constraints(&self.template)
             || self.changes(proc).is_some_and(has_constraints)
     }
@@ -644,10 +644,3 @@ pub(super) fn text_attribute(spec: &JobSpec, name: &str) -> Option<String> {
         _ => None,
     }
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{
-    ActiveRun as Running, BatchJob as Job, BatchJobState as State, JobCluster as Cluster,
-    JobRun as Run, JobSize as Size, ParallelNode as Node, RunEnding as Ending, RunExit as Exit,
-};

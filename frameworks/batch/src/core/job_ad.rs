@@ -2,7 +2,7 @@
 //! against it, and the `condor_` commands print it.
 
 use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
-use allotment_proto::allot::{FileTransfer, JobSpec, JobVariables, JobView};
+use allotment_proto::internal::allot::{FileTransfer, JobSpec, JobVariables, JobView};
 
 use super::ads::quote;
 use super::job::{file_transfer, n_nodes};
@@ -17,6 +17,7 @@ pub fn status(state: &str) -> i64 {
         _ => 5,
     }
 }
+use crate::internal::job_options::attributes::OPTION_ATTRIBUTES;
 
 /// Frequently queried attributes that need no [`JobView::spec`].
 pub const SUMMARY_ATTRIBUTES: [&str; 20] = [
@@ -306,7 +307,7 @@ fn add_exit_attributes(ad: &mut JobAdBuilder<'_>, view: &JobView) {
 
 /// Adds the remaining attributes from the job's description.
 fn add_spec_attributes(ad: &mut JobAdBuilder<'_>, spec: &JobSpec) {
-    let joined = |list: &allotment_proto::allot::StringList| list.items.join(",");
+    let joined = |list: &allotment_proto::internal::allot::StringList| list.items.join(",");
     let environment = spec.environment.iter().flat_map(|list| &list.items);
     let environment = environment.map(|v| quote(&format!("{}={}", v.name, v.value)));
     ad.text("Environment", &environment.collect::<Vec<_>>().join(" "));
@@ -351,7 +352,7 @@ fn add_spec_attributes(ad: &mut JobAdBuilder<'_>, spec: &JobSpec) {
             ad.text(name, &pairs.collect::<Vec<_>>().join(between.1));
         }
     }
-    let gpus = crate::submit::spec::gpus(spec);
+    let gpus = crate::internal::submit::spec::gpus(spec);
     if spec.gpus.is_some() || !gpus.is_zero() {
         ad.put("RequestGPUs", super::autoclusters::gpus(gpus));
     }
@@ -379,23 +380,25 @@ fn add_spec_attributes(ad: &mut JobAdBuilder<'_>, spec: &JobSpec) {
         ad.text("AcctGroup", group);
         ad.text("AcctGroupUser", user);
     }
-    for request in crate::submit::spec::custom_resources(spec) {
+    for request in crate::internal::submit::spec::custom_resources(spec) {
         ad.expression(&format!("Request{}", request.name), &request.value);
     }
     if spec.spool.is_some() {
         ad.expression("LeaveJobInQueue", SPOOLED_LEAVE_IN_QUEUE);
     }
     ad.expressions(spec.policies.as_ref());
+    if let Some(options) = &spec.options {
+        for option in &OPTION_ATTRIBUTES {
+            if ad.wants(option.name)
+                && let Some(literal) = option.literal(options)
+            {
+                ad.expression(option.name, &literal);
+            }
+        }
+    }
     ad.expression(
         "Requirements",
         spec.requirements.as_deref().unwrap_or("true"),
     );
     ad.expression("Rank", spec.rank.as_deref().unwrap_or("0.0"));
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{
-    SUMMARY_ATTRIBUTES as BRIEF, from_view as of, is_left_in_queue as stays,
-    partial_from_view as part, view_as_submitted as submitted,
-};

@@ -146,8 +146,8 @@ mod tests {
     use allotment_types::{Random, Timestamp};
 
     use super::*;
-    use crate::core::job::JobCluster;
-    use crate::core::record::StoredCluster;
+    use crate::internal::core::job::JobCluster;
+    use crate::internal::core::record::StoredCluster;
 
     #[test]
     fn jobs_that_leave_and_return_are_those_of_a_set() {

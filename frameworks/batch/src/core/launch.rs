@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use allotment_framework_sdk::{Command, Offer, Task, Uri};
-use allotment_proto::allot::{FileTransfer, JobContainer, JobSpec};
+use allotment_proto::internal::allot::{FileTransfer, JobContainer, JobSpec};
 use allotment_proto::usage::OWNER_LABEL;
 use allotment_proto::{features, output_files, policy};
 use allotment_types::{Ranges, ResourceName, TaskId};
@@ -13,7 +13,7 @@ use super::job::{file_transfer, text_attribute};
 use super::output_transfer::is_inside_sandbox;
 use super::sharing::{DirectFileAccess, is_proxy};
 use super::{chirp, container, plugins, shell, startup};
-use crate::job_options;
+use crate::internal::job_options;
 
 /// The executable's name in the sandbox if its own name is taken.
 pub(super) const EXECUTABLE: &str = "condor_exec.exe";
@@ -213,7 +213,7 @@ pub(super) fn build(
     };
     let command = match image {
         Some(image) => {
-            let workdir: Option<String> = job_options::get(spec, job_options::CONTAINER_WORKDIR);
+            let workdir = &job_options::of(spec).container_workdir;
             container::command(image, program, workdir.as_deref(), context.ports)
         }
         None => {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::Offer;
 use allotment_framework_sdk::demand::Shape;
-use allotment_proto::allot::JobSpec;
+use allotment_proto::internal::allot::JobSpec;
 use allotment_proto::pools;
 use allotment_types::{AgentId, ResourceName, Timestamp};
 
@@ -19,9 +19,12 @@ use super::job::{JobKey, JobSize};
 use super::offer_remainder::OfferRemainder;
 use super::racks::group_of_one;
 use super::{NODES_MAX, QueueCore};
-use crate::job_options::nodes::{NodeAmounts, NodeMachine, NodeRequest, PlacedNode, set_nodes};
-use crate::job_options::slurm::{NODE_CPUS_LABEL, SlurmJob};
-use crate::submit::spec;
+use crate::internal::job_options;
+use crate::internal::job_options::nodes::{
+    NodeAmounts, NodeMachine, NodeRequest, PlacedNode, set_nodes,
+};
+use crate::internal::job_options::slurm::NODE_CPUS_LABEL;
+use crate::internal::submit::spec;
 
 /// How long a layout is stated before another is considered. The master answers within a round.
 const LAYOUT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -82,7 +85,7 @@ impl QueueCore {
             .clusters
             .get(&key.cluster)
             .filter(|it| it.partition.is_some())?;
-        NodeRequest::of(&cluster.template).filter(|_| cluster.template.parallel.is_some())
+        job_options::node_request(&cluster.template).filter(|_| cluster.template.parallel.is_some())
     }
 
     /// The nodes on these machines, unless they would exceed the account's quota or the user's limit.
@@ -171,13 +174,12 @@ impl QueueCore {
         let nodes = self.layout_on(now, key, &self.node_request(key)?, offers)?;
         let cluster = self.clusters.get(&key.cluster)?;
         let mut edited = self.jobs.get(&key)?.spec(key, cluster);
-        let mut settings = SlurmJob::of(&edited)?;
+        let settings = edited.options.as_mut()?.slurm.as_mut()?;
         settings.tasks_per_node = nodes.iter().map(|node| node.tasks).collect();
         let cpus = Vec::from_iter(nodes.iter().map(|node| node.size.cpus.to_string()));
         settings
             .labels
             .insert(NODE_CPUS_LABEL.to_owned(), cpus.join(","));
-        settings.store(&mut edited);
         set_nodes(&mut edited, &nodes);
         Some(spec::difference(&cluster.spec(key.proc), edited).unwrap_or_default())
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::api::{Reason, TaskState};
 use allotment_framework_sdk::{LaunchStep, Update};
-use allotment_proto::allot::{JobSpec, SandboxSummary};
+use allotment_proto::internal::allot::{JobSpec, SandboxSummary};
 use allotment_types::{FrameworkId, TaskId, Timestamp};
 
 use super::event_log::JobLogEvent;

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use allotment_proto::allot::JobSpec;
+use allotment_proto::internal::allot::JobSpec;
 
-use crate::job_options;
-use crate::submit::values::positive_amount;
+use crate::internal::job_options;
+use crate::internal::submit::values::positive_amount;
 
 /// The start of the name of a cluster's own limit. An operator's limit never contains a space.
 const CLUSTER_PREFIX: &str = "cluster ";
@@ -43,7 +43,7 @@ pub(super) fn shares(spec: &JobSpec, cluster: u32) -> Vec<LimitShare> {
             capacity: None,
         })
         .collect();
-    let throttle = job_options::get(spec, job_options::ARRAY_THROTTLE);
+    let throttle = job_options::of(spec).array_throttle;
     limit_shares.extend(spec.max_running.or(throttle).map(|capacity| LimitShare {
         name: format!("{CLUSTER_PREFIX}{cluster}").into(),
         amount: 1000,

@@ -1,7 +1,7 @@
 //! Expands `$$(Name)` in a job's strings with attributes of the matched machine.
 
 use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
-use allotment_proto::allot::JobSpec;
+use allotment_proto::internal::allot::JobSpec;
 
 /// A `$$(name)` that has neither a value nor a default.
 #[derive(Debug, thiserror::Error)]

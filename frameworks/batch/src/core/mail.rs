@@ -9,9 +9,9 @@ use allotment_types::Timestamp;
 
 use super::QueueCore;
 use super::job::JobKey;
-use crate::job_options::mail::MailRequest;
-use crate::job_options::slurm::{long_duration, state_names};
-use crate::job_options::{self, TIME_LIMIT};
+use crate::internal::job_options;
+use crate::internal::job_options::mail::MailRequest;
+use crate::internal::job_options::slurm::{long_duration, state_names};
 use crate::summary::JobPhase;
 
 /// Further mails are dropped while this many wait.
@@ -220,9 +220,9 @@ impl QueueCore {
         candidates.filter_map(move |(key, started, (percent, kind))| {
             (self.mails.clusters.get(&key.cluster)).filter(|it| it.request.has(kind))?;
             let edits = self.jobs.get(&key)?.edits.as_deref();
-            let spec = edits.filter(|it| it.policies.is_some());
+            let spec = edits.filter(|it| crate::internal::submit::spec::replaces_options(it));
             let spec = spec.unwrap_or(&self.clusters.get(&key.cluster)?.template);
-            let limit: u64 = job_options::get(spec, TIME_LIMIT)?;
+            let limit = u64::from(job_options::time_limit(spec)?);
             let due = started + Duration::from_secs(limit * percent / 100);
             (self.mails.warned_until < due && due <= now).then_some(())?;
             let event = format!(

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::scheduling::{OfferSet, TaskBuilder};
 use allotment_framework_sdk::{Call, Offer, Task};
-use allotment_proto::allot::{AccountView, SetAccountRequest};
+use allotment_proto::internal::allot::{AccountView, SetAccountRequest};
 use allotment_types::{ResourceName, Resources, TaskId, Timestamp};
 
 use super::accounts::FairShareRank;
@@ -29,8 +29,8 @@ use super::{
     QueueCore, QueueEffect, QueueRejection, QueueReply, QueueTicket, checkpoints, java, job_ad,
     launch, machine_macros, slurm,
 };
-use crate::job_options::slurm::{AllocatedNode, NODE_COMMAND};
-use crate::submit::spec;
+use crate::internal::job_options::slurm::{AllocatedNode, NODE_COMMAND};
+use crate::internal::submit::spec;
 
 /// HTCondor's `HoldReasonCode` for an expression that evaluates to undefined.
 pub(super) const HOLD_UNDEFINED_EXPRESSION: u32 = 5;
@@ -285,7 +285,7 @@ impl QueueCore {
             }
         }
         let access =
-            JobFileAccess::for_cluster(&self.settings.spool_dir, key.cluster, &cluster.template);
+            JobFileAccess::of_cluster(&self.settings.spool_dir, key.cluster, &cluster.template);
         if cluster.template.spool.is_some() {
             spool::redirect_inputs(&mut spec, &access.inputs());
         }

@@ -67,7 +67,6 @@ pub mod eviction;
 pub mod factory;
 pub mod framework;
 mod gang;
-#[doc(hidden)]
 pub mod handover;
 pub mod idle;
 pub(crate) mod java;
@@ -122,7 +121,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::scheduling::{OfferScheduler, Workload as _};
 use allotment_framework_sdk::{Call, Event, Extras, InverseOffer, LaunchStep, Offer, Plan, Update};
-use allotment_proto::allot::{
+use allotment_proto::internal::allot::{
     JobSelection, JobSpec, SetAccountRequest, SubmitJobsRequest, SubmittedCluster,
 };
 use allotment_types::{AgentId, FrameworkId, OfferId, Random, Role, TaskId, Timestamp};
@@ -821,14 +820,3 @@ impl QueueCore {
         self.out.then.push(QueueEffect::Reply(ticket, answer));
     }
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{
-    ARCHIVE_PREFIX as ARCHIVE, FinishedJob as Ended, JobAction as Action,
-    OutputTransfer as Transfer, OutputTransferError as TransferProblem, QueueCore as Core,
-    QueueCounters as Counts, QueueEffect as Effect, QueueEffects as Effects, QueueInput as Input,
-    QueueRecord as Record, QueueRejection as Refusal, QueueReply as Answer,
-    QueueSettings as Settings, QueueTicket as Ticket, StoredQueue as Durable,
-    output_transfer as outcome, spool as kept,
-};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use allotment_proto::allot::{FileTransfer, JobSpec, SandboxEntry, SandboxSummary};
+use allotment_proto::internal::allot::{FileTransfer, JobSpec, SandboxEntry, SandboxSummary};
 use allotment_proto::output_files;
 
 use super::job::{JobKey, JobRun, RunExit, file_transfer};
@@ -11,7 +11,7 @@ use super::launch::{
 };
 use super::lifecycle::is_success;
 use super::{OutputRoute, OutputTransfer, QueueCore, TransferFile, checkpoints, plugins, spool};
-use crate::submit::spec;
+use crate::internal::submit::spec;
 
 /// The files to transfer besides standard output and error. Their names are known only from the
 /// sandbox.
@@ -115,7 +115,7 @@ impl QueueCore {
             spec = checkpoints::checkpoint_spec(directory, spec);
         }
         let (mut files, mut wanted) = plan_transfer(&spec, sandbox);
-        if crate::project::is_in(&cluster.template) && spec.transfer_output.is_none() {
+        if crate::internal::project::is_in(&cluster.template) && spec.transfer_output.is_none() {
             files.extend(super::projects::results_file(
                 key,
                 cluster,
@@ -334,13 +334,6 @@ pub fn is_inside_sandbox(path: &str) -> bool {
     let path = path.strip_suffix('/').unwrap_or(path);
     !path.is_empty() && path.split('/').all(|part| !part.is_empty() && part != "..") && path != "."
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{
-    OutputSelection as What, WantedOutput as Wanted, changed_files as changed,
-    is_inside_sandbox as is_inside, is_plain_name as is_plain,
-};
 
 #[cfg(test)]
 mod tests {

@@ -1,17 +1,15 @@
 //! Submissions from an *outside* machine: one without a replica, whose directories the leader does
 //! not see. The queue cannot reach their files, and must not use its own of the same names.
 
-use allotment_proto::allot::{ClusterSubmission, FileTransfer, JobSpec};
+use allotment_proto::internal::allot::{ClusterSubmission, FileTransfer, JobSpec};
 
 use super::job::file_transfer;
 use super::spool;
 use super::submit_machine::{files, names_files, program};
-use crate::job_options::slurm::SlurmJob;
+use crate::internal::job_options;
 
 /// The beginning of the name of a spool that the user did not ask for.
 pub(crate) const AUTOMATIC_SPOOL: &str = "auto";
-/// The policy that names the machine of such a cluster, to which its output belongs.
-pub(crate) const SUBMIT_HOST: &str = "SpooledFromHost";
 
 /// How the queue accepts a cluster from an outside machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,7 +65,7 @@ pub(crate) fn admit(
 ) -> Result<OutsideSubmission, OutsideRejection> {
     let template = &cluster.template;
     // Its supervisor checks that the agent sees the submitter's directory.
-    if SlurmJob::describes(template) {
+    if job_options::is_slurm(template) {
         return Ok(OutsideSubmission::Unchanged);
     }
     if template.dag_log.is_some() || matches!(template.universe, Some(7 | 12)) {
@@ -106,7 +104,7 @@ mod tests {
     use super::OutsideRejection::{InPlace, NeedsUpload};
     use super::OutsideSubmission::{Spooled, Unchanged};
     use super::*;
-    use crate::command_job::CommandJob;
+    use crate::internal::command_job::CommandJob;
 
     #[test]
     fn only_paths_that_are_declared_shared_stay_as_they_are() {
@@ -128,7 +126,7 @@ mod tests {
             ),
         ] {
             let parsed: CommandJob = serde_json::from_str(job).unwrap();
-            let cluster = parsed.into_submission(String::new()).unwrap();
+            let cluster = crate::internal::command_job::submission(parsed, String::new()).unwrap();
             assert_eq!(admit(&cluster, has_domain), expected, "{job}");
         }
     }

@@ -1,7 +1,7 @@
 //! File transfer plugins: programs that transfer URLs in the job's sandbox, as the job's user. A
 //! wrapper script (`plugins.sh`) calls them before and after the job.
 
-use allotment_proto::allot::JobSpec;
+use allotment_proto::internal::allot::JobSpec;
 use allotment_types::shell;
 
 use super::launch::{JobProgram, base_name};
@@ -112,7 +112,3 @@ pub(super) fn wrap(spec: &JobSpec, program: &mut JobProgram) {
         .arguments
         .splice(..0, ["-c".to_owned(), script, "sh".to_owned(), path]);
 }
-
-// Release 0.1.0 has this name.
-#[doc(hidden)]
-pub use self::ERROR_FILE as ERROR;

@@ -8,14 +8,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
-use allotment_proto::allot::JobSpec;
+use allotment_proto::internal::allot::JobSpec;
 use allotment_types::Timestamp;
 
 use super::job::{BatchJobState, JobKey, RunExit};
 use super::record::HELD_AT_SUBMISSION;
 use super::{QueueCore, job_ad};
-use crate::job_options::policy_text;
-use crate::submit::values::positive_amount;
+use crate::internal::job_options::policy_text;
+use crate::internal::submit::values::positive_amount;
 
 /// The interval at which periodic policies are evaluated.
 const PERIODIC_INTERVAL: Duration = Duration::from_secs(15);

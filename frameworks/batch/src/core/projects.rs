@@ -4,16 +4,17 @@ use std::collections::BTreeSet;
 
 use allotment_framework_sdk::Offer;
 use allotment_projects::digest::Digest;
-use allotment_projects::task::{self, PLATFORM_ATTRIBUTE, RESULTS_FILE};
-use allotment_proto::allot::SandboxSummary;
+use allotment_projects::task::RESULTS_FILE;
+use allotment_proto::internal::allot::SandboxSummary;
+use allotment_proto::internal::features::PROJECTS;
 use allotment_types::TaskId;
 
 use super::job::{JobCluster, JobKey};
 use super::{QueueCore, TransferFile};
-use crate::project::{self, JobProject, ProjectResults, ResultsArchive};
+use crate::internal::project::{self, JobProject, ProjectResults, ResultsArchive};
 
 pub(super) fn is_supported_by(agent: &Offer) -> bool {
-    task::is_supported_by(agent.text_attribute(PLATFORM_ATTRIBUTE))
+    agent.has_feature(PROJECTS)
 }
 
 /// The transfer of a run's results to `directory`, unless it has changed nothing.
@@ -29,7 +30,7 @@ pub(super) fn results_file(
         // The transfer of uncollected results fails, which holds the job.
         Some(ProjectResults::Uncollected) | None => None,
     };
-    let submitted_ns = match JobProject::of(&cluster.template)?.submitted_ns {
+    let submitted_ns = match crate::internal::project::of(&cluster.template)?.submitted_ns {
         0 => cluster.submitted.as_nanos(),
         time => time,
     };
@@ -49,7 +50,10 @@ impl QueueCore {
     /// The owner and the project of the job with this active task.
     pub(crate) fn project_of(&self, task: &TaskId) -> Option<(&str, JobProject)> {
         let cluster = self.clusters.get(&self.tasks.get(task)?.cluster)?;
-        Some((&cluster.owner, JobProject::of(&cluster.template)?))
+        Some((
+            &cluster.owner,
+            crate::internal::project::of(&cluster.template)?,
+        ))
     }
 
     /// The owner and the id of each snapshot that an unfinished job or a schedule needs.
@@ -59,7 +63,9 @@ impl QueueCore {
             .stored_schedules()
             .map(|(_, it)| (&*it.job.owner, &it.job.template));
         (clusters.chain(schedules))
-            .filter_map(|(owner, it)| JobProject::of(it).map(|it| (owner.to_owned(), it.snapshot)))
+            .filter_map(|(owner, it)| {
+                crate::internal::project::of(it).map(|it| (owner.to_owned(), it.snapshot))
+            })
             .collect()
     }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use allotment_proto::allot::{JobSpec, JobTable, JobUser};
+use allotment_proto::internal::allot::{JobSpec, JobTable, JobUser};
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 
 use super::QueueCore;
@@ -21,10 +21,10 @@ use super::remote_files::needs_machine;
 use super::schedules::StoredSchedule;
 use super::sharing::DirectFileAccess;
 use super::submit_machine::SubmitMachine;
-use crate::job_options::array::ArrayIndices;
-use crate::job_options::slurm::SlurmJob;
+use crate::internal::job_options;
+use crate::internal::table::IndexedJobTable;
 use crate::summary::JobPhase;
-use crate::table::IndexedJobTable;
+pub use crate::wire::StoredExit;
 
 /// HTCondor's code for jobs that were submitted held.
 pub(super) const HELD_AT_SUBMISSION: u32 = 15;
@@ -183,26 +183,6 @@ pub struct StoredEnding {
     pub has_timed_out: bool,
 }
 
-/// How a run ended.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct StoredExit {
-    /// Exit code.
-    #[prost(sint32, optional, tag = "1")]
-    pub code: Option<i32>,
-    /// Signal.
-    #[prost(sint32, optional, tag = "2")]
-    pub signal: Option<i32>,
-    /// User CPU time.
-    #[prost(uint64, tag = "3")]
-    pub user_cpu_ns: u64,
-    /// System CPU time.
-    #[prost(uint64, tag = "4")]
-    pub system_cpu_ns: u64,
-    /// Peak memory.
-    #[prost(uint64, tag = "5")]
-    pub max_rss_bytes: u64,
-}
-
 /// A run.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StoredRun {
@@ -308,13 +288,15 @@ impl StoredEnd {
 
     /// How the job left the queue.
     pub const fn outcome(&self) -> FinishedJobOutcome {
-        if self.removed {
-            FinishedJobOutcome::Removed
-        } else if self.success {
-            FinishedJobOutcome::Succeeded
-        } else {
-            FinishedJobOutcome::Failed
-        }
+        outcome(self.removed, self.success)
+    }
+}
+
+pub(crate) const fn outcome(is_removed: bool, is_success: bool) -> FinishedJobOutcome {
+    match (is_removed, is_success) {
+        (true, _) => FinishedJobOutcome::Removed,
+        (false, true) => FinishedJobOutcome::Succeeded,
+        (false, false) => FinishedJobOutcome::Failed,
     }
 }
 
@@ -478,8 +460,8 @@ impl StoredCluster {
     pub fn restore(self) -> JobCluster {
         let template = self.template.unwrap_or_default();
         JobCluster {
-            array: ArrayIndices::of(&template).map(Box::new),
-            partition: SlurmJob::of(&template).map(|job| job.partition.into()),
+            array: job_options::array_indices(&template).map(Box::new),
+            partition: job_options::slurm_job(&template).map(|job| job.partition.into()),
             owner: self.owner.into(),
             batch_name: self.batch_name.into(),
             submitted: Timestamp::from_nanos(self.submitted),
@@ -732,7 +714,3 @@ pub(super) fn restore_job_state(job: &mut BatchJob, stored: &StoredJob) {
         }
     };
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{QueueRecord as Record, StoredQueue as Durable};

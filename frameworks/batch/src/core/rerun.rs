@@ -125,15 +125,15 @@ impl QueueCore {
 mod tests {
     use std::time::Duration;
 
-    use allotment_proto::allot::{
+    use allotment_proto::internal::allot::{
         ClusterSubmission, JobSelection, JobSpec, ListHistoryRequest, ProcRun, SubmitJobsRequest,
     };
     use allotment_types::{Random, Role, Timestamp};
 
     use super::*;
-    use crate::core::sharing::FileSharing;
-    use crate::core::{JobAction, JobOrder, QueueInput, QueueSettings};
-    use crate::store::QueueStore;
+    use crate::internal::core::sharing::FileSharing;
+    use crate::internal::core::{JobAction, JobOrder, QueueInput, QueueSettings};
+    use crate::internal::store::QueueStore;
 
     const N_JOBS: u32 = 6;
     const NOW: Timestamp = Timestamp::from_nanos(1);

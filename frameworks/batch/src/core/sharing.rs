@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use allotment_classads::{AdValue, ClassAd};
 use allotment_framework_sdk::Offer;
-use allotment_proto::allot::{FileTransfer, JobSpec};
+use allotment_proto::internal::allot::{FileTransfer, JobSpec};
 use allotment_proto::pools;
 use allotment_types::AttributeValue;
 use regex::{NoExpand, Regex};
@@ -167,7 +167,3 @@ impl FileSharing {
         }
     }
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{DirectFileAccess as Direct, FileSharing as Sharing};

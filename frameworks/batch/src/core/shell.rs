@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use allotment_framework_sdk::Command;
-use allotment_proto::allot::{JobSpec, SandboxSummary};
+use allotment_proto::internal::allot::{JobSpec, SandboxSummary};
 
 use super::launch::{ARCHIVE_PREFIX, JOB_AD, JobProgram, MACHINE_AD};
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use allotment_framework_sdk::{Command, Offer, Task};
-use allotment_proto::allot::{JobSpec, JobView, SandboxSummary};
+use allotment_proto::internal::allot::{JobSpec, JobView, SandboxSummary};
 use allotment_proto::{features, policy};
 use allotment_types::{TaskId, Timestamp};
 use nix::sys::signal::Signal;
@@ -15,11 +15,11 @@ use super::job::{BatchJob, JobCluster, JobKey, JobSize, RunExit};
 use super::lifecycle::JobEnd;
 use super::updates::codes;
 use super::{QueueCore, QueueEffect, launch, shell, summary};
-use crate::job_options::file_pattern::FileNameValues;
-use crate::job_options::slurm::{
-    AllocatedNode, ArrayMembership, KILL_WAIT, LAUNCH_VARIABLE, NodeFailure, NodeLaunch, SlurmJob,
+use crate::internal::job_options;
+use crate::internal::job_options::file_pattern::FileNameValues;
+use crate::internal::job_options::slurm::{
+    AllocatedNode, ArrayMembership, KILL_WAIT, LAUNCH_VARIABLE, NodeFailure, NodeLaunch,
 };
-use crate::job_options::{self, TIME_LIMIT};
 use crate::summary::JobPhase;
 
 /// A node of this size on an agent. `port` is that of its supervisor.
@@ -67,11 +67,11 @@ pub(super) fn build_task(
         account: summary::account(cluster),
         directory: spec.initial_dir().to_owned(),
         restarts: context.starts.saturating_sub(1),
-        time_limit: job_options::get(spec, TIME_LIMIT),
+        time_limit: job_options::time_limit(spec),
         node: context.node,
         shares_files,
         nodes,
-        job: SlurmJob::of(spec).unwrap_or_default(),
+        job: job_options::slurm_job(spec).unwrap_or_default(),
     };
     let variables = spec.environment.iter().flat_map(|list| &list.items);
     let mut env: BTreeMap<_, _> = variables
@@ -98,7 +98,8 @@ pub(super) fn build_task(
 
 /// Fills in the files of a batch script, which its supervisor opens.
 pub(super) fn add_outputs(view: &mut JobView, cluster: &JobCluster) {
-    let Some(job) = SlurmJob::of(&cluster.template).filter(|job| !job.is_allocation) else {
+    let Some(job) = job_options::slurm_job(&cluster.template).filter(|job| !job.is_allocation)
+    else {
         return;
     };
     let (id, proc) = (view.cluster, view.proc);
@@ -134,7 +135,7 @@ impl QueueCore {
     /// Whether a job may run again after it has lost a node.
     pub(super) fn may_requeue(&self, key: JobKey) -> bool {
         let cluster = self.clusters.get(&key.cluster);
-        (cluster.and_then(|it| SlurmJob::of(&it.template))).is_none_or(|job| job.requeues)
+        (cluster.and_then(|it| job_options::slurm_job(&it.template))).is_none_or(|job| job.requeues)
     }
 
     /// Ends a job and all its nodes as a failure.

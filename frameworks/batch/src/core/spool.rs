@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use allotment_framework_sdk::Uri;
-use allotment_proto::allot::{FileTransfer, JobSpec, JobUser};
+use allotment_proto::internal::allot::{FileTransfer, JobSpec, JobUser};
 use allotment_types::TaskId;
 
 use super::QueueCore;
@@ -26,7 +26,7 @@ pub struct JobFileAccess {
 
 impl JobFileAccess {
     /// The access rules for the cluster with this template, in a queue whose spool is `root`.
-    pub fn for_cluster(root: &str, cluster: u32, template: &JobSpec) -> Self {
+    pub(crate) fn of_cluster(root: &str, cluster: u32, template: &JobSpec) -> Self {
         Self {
             user: template.user.clone(),
             spool_dir: format!("{root}/{}", spool_dir_name(cluster, template)),
@@ -154,7 +154,7 @@ impl QueueCore {
     /// The file access rules of an unfinished job.
     pub fn access(&self, key: JobKey) -> Option<JobFileAccess> {
         let template = &self.clusters.get(&key.cluster)?.template;
-        Some(JobFileAccess::for_cluster(
+        Some(JobFileAccess::of_cluster(
             &self.settings.spool_dir,
             key.cluster,
             template,
@@ -175,10 +175,6 @@ impl QueueCore {
     }
 }
 
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{JobFileAccess as Access, rebase_path as below, spool_dir_name as folder_name};
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -186,7 +182,7 @@ mod tests {
     #[test]
     fn paths_cannot_escape_a_clusters_spool_with_the_queues_permissions() {
         assert_eq!(rebase_path("/k", "/a/../../../b/./c/"), "/k/b/c/");
-        let access = JobFileAccess::for_cluster("/k", 1, &JobSpec::default());
+        let access = JobFileAccess::of_cluster("/k", 1, &JobSpec::default());
         assert!(access.is_in_spool("/k/1/in/a"));
         for other in ["/k/12/in/a", "/k/1/../2/in/a", "/k/1.1.0.log", "/home/a"] {
             assert!(!access.is_in_spool(other), "{other}");

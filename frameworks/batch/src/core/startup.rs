@@ -5,9 +5,9 @@ use std::path::{Component, Path, PathBuf};
 
 use allotment_framework_sdk::api::ContainerInfo;
 use allotment_framework_sdk::{Command, Offer};
-use allotment_proto::allot::Startup;
-use allotment_proto::allot::startup::{File, Link, Output};
 use allotment_proto::features;
+use allotment_proto::internal::allot::Startup;
+use allotment_proto::internal::allot::startup::{File, Link, Output};
 use allotment_proto::mesos::container_info::Type;
 
 use super::launch::{ARCHIVE_PREFIX, JOB_AD, JobProgram, MACHINE_AD};

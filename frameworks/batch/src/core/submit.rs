@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use allotment_classads::AdExpression;
-use allotment_proto::allot::{
+use allotment_proto::internal::allot::{
     ClusterSubmission, JobSpec, JobVariables, StringList, SubmitJobsRequest, SubmittedCluster,
 };
 use allotment_types::Timestamp;
@@ -17,14 +17,13 @@ use super::record::{QueueRecord, StoredChanges, StoredCluster};
 use super::remote_files::FileLocation;
 use super::{QueueCore, QueueRejection, QueueReply, QueueTicket};
 use super::{container, plugins};
-use crate::job_options::array::{ARRAY_LEN_MAX, ArrayIndices};
-use crate::job_options::dependency::Dependencies;
-use crate::job_options::mail::MailRequest;
-use crate::job_options::slurm::SlurmJob;
-use crate::job_options::{self, ARRAY_INDICES, DEPENDENCIES, SLURM_JOB, SLURM_MAIL};
-use crate::submit::spec;
-use crate::submit::values::positive_amount;
-use crate::table::{self, IndexedJobTable, MARKS_MAX};
+use crate::internal::job_options::array::{ARRAY_LEN_MAX, ArrayIndices};
+use crate::internal::job_options::attributes::OPTION_ATTRIBUTES;
+use crate::internal::job_options::mail::MailRequest;
+use crate::internal::job_options::{self, ARRAY_INDICES, DEPENDENCIES, SLURM_JOB, SLURM_MAIL};
+use crate::internal::submit::spec;
+use crate::internal::submit::values::positive_amount;
+use crate::internal::table::{self, IndexedJobTable, MARKS_MAX};
 
 /// The maximum number of clusters in one request.
 const CLUSTERS_MAX: u32 = 1000;
@@ -292,27 +291,27 @@ fn check_options(cluster: &ClusterSubmission, n_jobs: u64) -> Result<(), JobSpec
         && cluster.procs.iter().all(|it| it.changes.is_none())
         && !spec::is_late_materialized(template);
     let has_all_jobs = |array: ArrayIndices| u64::from(array.count()) == n_jobs;
-    let dependencies: Option<String> = job_options::get(template, DEPENDENCIES);
+    let options = job_options::of(template);
     let checks = [
         (
             ARRAY_INDICES,
-            is_uniform && ArrayIndices::of(template).is_some_and(has_all_jobs),
+            options.array_indices.is_none()
+                || is_uniform && job_options::array_indices(template).is_some_and(has_all_jobs),
         ),
         (
             DEPENDENCIES,
-            dependencies.is_some_and(|it| it.parse::<Dependencies>().is_ok()),
+            options.dependencies.is_none() || job_options::dependencies(template).is_some(),
         ),
-        (SLURM_MAIL, MailRequest::of(template).is_some()),
+        (
+            SLURM_MAIL,
+            options.mail.is_none() || MailRequest::of(template).is_some(),
+        ),
         (
             SLURM_JOB,
-            is_uniform && template.container.is_none() && SlurmJob::of(template).is_some(),
+            options.slurm.is_none() || is_uniform && template.container.is_none(),
         ),
     ];
-    let is_set = |name: &str| job_options::policy_text(template, name).is_some();
-    match checks
-        .iter()
-        .find(|(name, is_valid)| is_set(name) && !is_valid)
-    {
+    match checks.iter().find(|(_, is_valid)| !is_valid) {
         Some((name, _)) => Err(JobSpecError::InvalidOption { name }),
         None => Ok(()),
     }
@@ -438,6 +437,11 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), JobSpecError> {
         }
     }
     check_nodes(spec)?;
+    // The edge has converted every well-formed option that came as a policy.
+    let mut names = OPTION_ATTRIBUTES.iter().map(|option| option.name);
+    if let Some(name) = names.find(|name| job_options::policy_text(spec, name).is_some()) {
+        return Err(JobSpecError::InvalidOption { name });
+    }
     let is_destination = |to: &str| to.starts_with('/') || plugins::scheme(to).is_some();
     if let Some(bad) = spec
         .output_destination

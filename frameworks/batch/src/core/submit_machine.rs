@@ -5,62 +5,18 @@
 
 use std::path::Path;
 
-use allotment_proto::allot::{ClusterSubmission, FileTransfer, JobSpec, JobUser};
+use allotment_proto::internal::allot::{ClusterSubmission, FileTransfer, JobSpec};
 
 use super::job::file_transfer;
 use super::sharing::is_temporary;
-use crate::job_options::slurm::SlurmJob;
-use crate::submit::spec::{NODE_PLACEHOLDER, PROC_PLACEHOLDER};
-use crate::table::MARK;
+use crate::internal::job_options;
+use crate::internal::submit::spec::{NODE_PLACEHOLDER, PROC_PLACEHOLDER};
+use crate::internal::table::MARK;
+pub use crate::wire::{DirectoryIdentity, SubmitMachine};
 
 /// How many directories, and how many programs, are recorded for a cluster. Jobs with more
 /// directories usually have one each, side by side on one file system.
 const PATHS_MAX: usize = 16;
-
-/// The machine to which the paths of a cluster refer.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct SubmitMachine {
-    /// Its host name.
-    #[prost(string, tag = "1")]
-    pub host: String,
-    /// The id of the queue's replica on it, which survives a change of the host name.
-    #[prost(string, tag = "2")]
-    pub replica: String,
-    /// The id of the replica group, if this was its only member. A queue that is restored from a
-    /// backup has another id, and takes such clusters along to its new machine.
-    #[prost(string, optional, tag = "3")]
-    pub sole_group: Option<String>,
-    /// The boot id of its kernel, within which device numbers are comparable.
-    #[prost(string, tag = "4")]
-    pub boot: String,
-    /// The directories of the cluster's files, starting with the initial directory.
-    #[prost(message, repeated, tag = "5")]
-    pub directories: Vec<DirectoryIdentity>,
-    /// The executables that are transferred. Any machine's `/bin/sh` will do, so they only have to
-    /// exist.
-    #[prost(string, repeated, tag = "6")]
-    pub programs: Vec<String>,
-    /// The user as whom the paths are examined.
-    #[prost(message, optional, tag = "7")]
-    pub user: Option<JobUser>,
-}
-
-/// A directory as one machine sees it.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct DirectoryIdentity {
-    /// Its absolute path.
-    #[prost(string, tag = "1")]
-    pub path: String,
-    /// Its device number.
-    #[prost(uint64, tag = "2")]
-    pub device: u64,
-    /// Its inode number. 0 means that only the path is known.
-    #[prost(uint64, tag = "3")]
-    pub inode: u64,
-    /// Whether it is on a network file system.
-    #[prost(bool, tag = "4")]
-    pub is_network: bool,
-}
 
 impl DirectoryIdentity {
     /// A directory of which only the path is known.
@@ -109,14 +65,17 @@ pub struct ClusterPaths {
 
 impl ClusterPaths {
     /// The paths of a submission.
-    pub fn of_submission(cluster: &ClusterSubmission) -> Self {
+    pub(crate) fn of_cluster(cluster: &ClusterSubmission) -> Self {
         let changes = cluster.procs.iter().filter_map(|it| it.changes.as_ref());
         let patterns = cluster.tables.iter().flat_map(|table| &table.patterns);
-        Self::of(&cluster.template, changes.chain(patterns))
+        Self::of_specs(&cluster.template, changes.chain(patterns))
     }
 
     /// The paths of a template and of the changes to it.
-    pub fn of<'a>(template: &'a JobSpec, changes: impl Iterator<Item = &'a JobSpec>) -> Self {
+    pub(crate) fn of_specs<'a>(
+        template: &'a JobSpec,
+        changes: impl Iterator<Item = &'a JobSpec>,
+    ) -> Self {
         fn add(list: &mut Vec<String>, path: &str) {
             if list.len() < PATHS_MAX && list.iter().all(|known| known != path) {
                 list.push(path.to_owned());
@@ -153,7 +112,7 @@ fn is_personal(program: &Path) -> bool {
 /// job can start without that machine.
 pub(super) fn names_files(template: &JobSpec, spec: &JobSpec) -> bool {
     // The supervisor of a Slurm job checks its directory itself.
-    (file_transfer(spec) == FileTransfer::No && !SlurmJob::describes(template))
+    (file_transfer(spec) == FileTransfer::No && !job_options::is_slurm(template))
         || program(template, spec).is_some()
         || files(spec).next().is_some()
 }
@@ -243,13 +202,16 @@ mod tests {
             error: text("/tmp/err"),
             ..JobSpec::default()
         };
-        let paths = ClusterPaths::of(&template, [&changes].into_iter());
+        let paths = ClusterPaths::of_specs(&template, [&changes].into_iter());
         assert_eq!(paths.directories, ["/nfs/run", "/", "/tmp"]);
         assert_eq!(paths.programs, ["/bin/sh"]);
         let own = JobSpec {
             executable: text("/home/me/a.out"),
             ..JobSpec::default()
         };
-        assert_eq!(ClusterPaths::of(&own, [].iter()).directories, ["/home/me"]);
+        assert_eq!(
+            ClusterPaths::of_specs(&own, [].iter()).directories,
+            ["/home/me"]
+        );
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use allotment_framework_sdk::Offer;
-use allotment_proto::allot::JobSpec;
+use allotment_proto::internal::allot::JobSpec;
 use allotment_types::{AgentId, Timestamp};
 
 use super::QueueCore;
@@ -13,7 +13,8 @@ use super::dependencies::DependencyState;
 use super::job::{BatchJob, JobCluster, JobKey, JobSize, n_nodes};
 use super::launch::base_name;
 use super::record::{HELD_AT_SUBMISSION, StoredEnd};
-use crate::job_options::{self, ARRAY_THROTTLE, SLURM_JOB, TIME_LIMIT};
+use crate::internal::job_options::{self, attributes};
+use crate::internal::submit::spec::replaces_options;
 use crate::summary::{ClusterSummary, JobPhase, JobRow, WaitCause};
 
 /// The number of jobs after which a page ends, because other inputs wait for it.
@@ -56,13 +57,12 @@ impl SummaryFilter {
     }
 
     /// The summary of a cluster without its rows, if its owner and name are selected.
-    pub fn describe(&self, id: u32, cluster: &JobCluster) -> Option<ClusterSummary> {
+    pub(crate) fn summary_of(&self, id: u32, cluster: &JobCluster) -> Option<ClusterSummary> {
         if !self.selects(&cluster.owner, name(cluster)) {
             return None;
         }
         let template = &cluster.template;
         let detail = |text: &str| if self.details { text } else { "" }.to_owned();
-        let slurm = job_options::policy_text(template, SLURM_JOB).filter(|_| self.details);
         let numbered = || (cluster.total > 1).then(|| format!("0-{}", cluster.total - 1));
         Some(ClusterSummary {
             id,
@@ -71,13 +71,13 @@ impl SummaryFilter {
             account: account(cluster),
             submitted: seconds(cluster.submitted),
             array: (cluster.array.as_ref()).map_or_else(numbered, |it| Some(it.to_string())),
-            throttle: job_options::get(template, ARRAY_THROTTLE).or(template.max_running),
-            time_limit: job_options::get(template, TIME_LIMIT),
+            throttle: (job_options::of(template).array_throttle).or(template.max_running),
+            time_limit: job_options::time_limit(template),
             dependencies: None,
             partition: cluster.partition.as_deref().map(str::to_owned),
             directory: detail(template.initial_dir()),
             command: detail(template.executable()),
-            slurm: slurm.map(str::to_owned),
+            slurm: self.details.then(|| slurm_literal(template)).flatten(),
             rows: Vec::new(),
             nodes: whole(n_nodes(template).unwrap_or(1) * 1000),
         })
@@ -133,18 +133,16 @@ impl ClusterSummaries {
 
     /// The summary that describes a job with these edits.
     pub(crate) fn of(&mut self, edits: Option<&JobSpec>) -> &mut ClusterSummary {
-        let Some(edits) = edits.filter(|it| it.policies.is_some() || it.parallel.is_some()) else {
+        let Some(edits) = edits.filter(|it| replaces_options(it) || it.parallel.is_some()) else {
             return &mut self.plain;
         };
         let rows = std::mem::take(&mut self.plain.rows);
         let mut own = self.plain.clone();
         self.plain.rows = rows;
         own.nodes = n_nodes(edits).map_or(own.nodes, |n| whole(n * 1000));
-        if edits.policies.is_some() {
-            own.time_limit = job_options::get(edits, TIME_LIMIT);
-            own.slurm = own
-                .slurm
-                .and_then(|_| job_options::policy_text(edits, SLURM_JOB).map(str::to_owned));
+        if replaces_options(edits) {
+            own.time_limit = job_options::time_limit(edits);
+            own.slurm = own.slurm.and_then(|_| slurm_literal(edits));
         }
         let is_same = |it: &ClusterSummary| {
             (it.nodes, it.time_limit, &it.slurm) == (own.nodes, own.time_limit, &own.slurm)
@@ -185,7 +183,13 @@ impl ClusterSummary {
     }
 
     /// Adds a job of the history. Call it in the order of the procs.
-    pub fn add_ended(&mut self, cluster: &JobCluster, proc: u32, end: StoredEnd, default_mib: u64) {
+    pub(crate) fn push_ended(
+        &mut self,
+        cluster: &JobCluster,
+        proc: u32,
+        end: StoredEnd,
+        default_mib: u64,
+    ) {
         let (size, priority) = cluster.size_and_priority(proc, end.edits.as_ref(), default_mib);
         let mut row = JobRow {
             phase: end.final_phase().into(),
@@ -225,7 +229,7 @@ impl QueueCore {
                 return (page, Some(id));
             }
             n_jobs += 1;
-            let Some(mut summary) = filter.describe(id, cluster) else {
+            let Some(mut summary) = filter.summary_of(id, cluster) else {
                 continue;
             };
             summary.dependencies = self.open_dependencies(id);
@@ -269,7 +273,7 @@ impl QueueCore {
             details: true,
             ..SummaryFilter::default()
         };
-        let mut summaries = ClusterSummaries::new(filter.describe(key.cluster, cluster)?);
+        let mut summaries = ClusterSummaries::new(filter.summary_of(key.cluster, cluster)?);
         let row = self.row(key, job, cluster, &mut BTreeMap::new());
         summaries.of(job.edits.as_deref()).add(key.proc, row);
         summaries.finish().next()
@@ -362,4 +366,9 @@ impl QueueCore {
             self.settings.limits.keys().cloned().collect(),
         )
     }
+}
+
+fn slurm_literal(spec: &JobSpec) -> Option<String> {
+    let settings = job_options::of(spec).slurm.as_ref()?;
+    Some(attributes::slurm_value(settings).to_string())
 }

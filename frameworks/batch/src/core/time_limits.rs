@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_proto::allot::{JobSelection, JobSpec};
+use allotment_proto::internal::allot::{JobSelection, JobSpec};
 use allotment_types::{TaskId, Timestamp};
 
 use super::error::InvalidQueueRequest;
 use super::job::JobKey;
 use super::{QueueCore, QueueRejection};
-use crate::job_options::{self, TIME_LIMIT};
+use crate::internal::job_options;
 
 /// A run whose agent must learn its new time limit.
 #[derive(Debug)]
@@ -38,9 +38,9 @@ impl QueueCore {
         let limits = self.select(selection).ok()?.into_iter().filter_map(|key| {
             let spec = self.spec_of(key)?;
             let has_option =
-                self.is_slurm(key) || job_options::policy_text(&spec, TIME_LIMIT).is_some();
+                self.is_slurm(key) || job_options::of(&spec).time_limit_seconds.is_some();
             let limit =
-                (self.jobs.get(&key)?.running()).and_then(|_| job_options::get(&spec, TIME_LIMIT));
+                (self.jobs.get(&key)?.running()).and_then(|_| job_options::time_limit(&spec));
             has_option.then(|| limit.unwrap_or(u32::MAX))
         });
         limits.min()
@@ -92,9 +92,10 @@ impl QueueCore {
                 &self.clusters.get(&key.cluster)?.template,
                 self.is_slurm(*key),
             );
-            let is_option =
-                |name: &&&str| is_slurm || job_options::policy_text(template, name).is_some();
-            let name = options.iter().find(is_option).copied();
+            let mut named = options.iter();
+            let option =
+                named.find(|it| is_slurm || it.literal(job_options::of(template)).is_some());
+            let name = option.map(|option| option.name);
             let size =
                 (resizes && self.node_request(*key).is_some()).then_some("the size of its nodes");
             Some(InvalidQueueRequest::EditWithoutEffect {

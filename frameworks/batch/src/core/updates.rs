@@ -7,15 +7,15 @@ use super::job::RunExit;
 
 /// HTCondor's HoldReasonCode and HoldReasonSubCode.
 pub(super) mod codes {
-    pub(in crate::core) const CANNOT_START: u32 = 6;
-    pub(in crate::core) const OUTPUT: u32 = 7;
-    pub(in crate::core) const TRANSFER_OUTPUT: u32 = 12;
-    pub(in crate::core) const TRANSFER_INPUT: u32 = 13;
-    pub(in crate::core) const INITIAL_DIR: u32 = 14;
-    pub(in crate::core) const LIMIT: u32 = 34;
-    pub(in crate::core) const LIMIT_MEMORY: u32 = 102;
-    pub(in crate::core) const LIMIT_DISK: u32 = 104;
-    pub(in crate::core) const IMAGE: u32 = 35;
+    pub(in crate::internal::core) const CANNOT_START: u32 = 6;
+    pub(in crate::internal::core) const OUTPUT: u32 = 7;
+    pub(in crate::internal::core) const TRANSFER_OUTPUT: u32 = 12;
+    pub(in crate::internal::core) const TRANSFER_INPUT: u32 = 13;
+    pub(in crate::internal::core) const INITIAL_DIR: u32 = 14;
+    pub(in crate::internal::core) const LIMIT: u32 = 34;
+    pub(in crate::internal::core) const LIMIT_MEMORY: u32 = 102;
+    pub(in crate::internal::core) const LIMIT_DISK: u32 = 104;
+    pub(in crate::internal::core) const IMAGE: u32 = 35;
 }
 
 /// The interpretation of an update for the current run.

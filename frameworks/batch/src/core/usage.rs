@@ -115,7 +115,3 @@ impl QueueCore {
         self.apply_periodic_policies(now, key);
     }
 }
-
-// Release 0.1.0 has this name.
-#[doc(hidden)]
-pub use self::RunUsageSample as Sample;

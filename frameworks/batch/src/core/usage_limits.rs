@@ -6,18 +6,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use allotment_framework_sdk::Offer;
-use allotment_proto::allot::{ClusterSubmission, JobSpec};
+use allotment_proto::internal::allot::{ClusterSubmission, JobSpec};
 use allotment_proto::limits::{MaxRunTime, RunTimeExceeded};
 
 use super::QueueCore;
 use super::job::{JobKey, JobSize, default_cpus_milli};
 use super::offer_remainder::OfferRemainder;
-use crate::job_options::{self, TIME_LIMIT};
-use crate::submit::spec;
+use crate::internal::job_options;
+use crate::internal::submit::spec;
 
 /// The longer of a job's run time and its time limit.
 fn declared_time(spec: &JobSpec) -> Duration {
-    let seconds = spec.runtime_seconds.max(job_options::get(spec, TIME_LIMIT));
+    let seconds = (spec.runtime_seconds).max(job_options::time_limit(spec).map(u64::from));
     Duration::from_secs(seconds.unwrap_or(0))
 }
 
@@ -59,8 +59,7 @@ impl QueueCore {
 
     /// After how long the agent kills a run.
     pub(super) fn time_limit(&self, size: JobSize, spec: &JobSpec) -> Option<Duration> {
-        let own =
-            job_options::get::<u32>(spec, TIME_LIMIT).map(|it| Duration::from_secs(it.into()));
+        let own = job_options::time_limit(spec).map(|it| Duration::from_secs(it.into()));
         let of_role = self.max_run_time(size).map(|it| it.time);
         own.into_iter().chain(of_role).min()
     }

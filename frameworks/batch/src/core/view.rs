@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use allotment_classads::AdValue;
-use allotment_proto::allot::{
+use allotment_proto::internal::allot::{
     JobClusterView, JobId, JobSelection, JobSpec, JobVariable, JobView, ListJobsRequest,
 };
 use allotment_types::Timestamp;
@@ -12,7 +12,7 @@ use super::QueueCore;
 use super::ads::{HOST_PORT, slots};
 use super::job::{BatchJob, BatchJobState, JobCluster, JobKey, RunExit, default_cpus_milli};
 use super::record::{StoredEnd, StoredRun};
-use crate::submit::spec;
+use crate::internal::submit::spec;
 
 impl From<JobKey> for JobId {
     fn from(key: JobKey) -> Self {
@@ -372,7 +372,3 @@ fn base_view(key: JobKey, cluster: &JobCluster, spec: JobSpec, default_memory_mi
         ..JobView::default()
     }
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{JobSelectionSet as Meant, history_view as past};

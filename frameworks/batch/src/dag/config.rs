@@ -1,8 +1,8 @@
 //! DAGMan's settings, from the file named by `CONFIG` or `-config`.
 
 use super::manager::DagLimits;
-use crate::submit::lines::shorten;
-use crate::submit::values::boolean;
+use crate::internal::submit::lines::shorten;
+use crate::internal::submit::values::boolean;
 
 /// An invalid line of DAGMan settings. `text` is the shortened line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

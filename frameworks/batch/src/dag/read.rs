@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::{Dag, DagNode, DagNodeDescription, DagNodeKind, DagScript, DagVariable};
-use crate::submit::lines::shorten;
-use crate::submit::quote;
+use crate::internal::submit::lines::shorten;
+use crate::internal::submit::quote;
 
 /// The maximum number of nodes in a DAG.
 const NODES_MAX: usize = 1_000_000;

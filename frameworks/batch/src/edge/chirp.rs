@@ -12,8 +12,8 @@ use allotment_framework_sdk::Call;
 use allotment_framework_sdk::runtime;
 use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
 use allotment_framework_sdk::security::Credentials;
-use allotment_proto::allot::chirp_request::Operation;
-use allotment_proto::allot::{ChirpRequest, JobSpec};
+use allotment_proto::internal::allot::chirp_request::Operation;
+use allotment_proto::internal::allot::{ChirpRequest, JobSpec};
 use allotment_security::credentials::Material;
 use allotment_types::TaskId;
 use base64::Engine as _;
@@ -25,9 +25,9 @@ use tonic::Status;
 use super::QueueRequest;
 use super::serve::QueueServer;
 use super::submit_files::operations::{FileOperation, FileWrite};
-use crate::core::chirp::{self, Chirp};
-use crate::core::job::JobKey;
-use crate::core::job_ad;
+use crate::internal::core::chirp::{self, Chirp};
+use crate::internal::core::job::JobKey;
+use crate::internal::core::job_ad;
 
 /// The variable with the queue's URL, the task id and the token, separated by spaces.
 pub const CHIRP_VARIABLE: &str = "_CONDOR_CHIRP_QUEUE";

@@ -2,7 +2,7 @@
 
 use allotment_framework_sdk::runtime::{Failure, Leader};
 use allotment_framework_sdk::security::{AuthContext, Caller};
-use allotment_proto::allot::SubmitJobsRequest;
+use allotment_proto::internal::allot::SubmitJobsRequest;
 use axum::body::Bytes;
 use axum::{Extension, Json};
 use serde::Deserialize;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::permissions::QueueCaller;
 use super::schedules::{invalid, parse};
 use super::service::BatchQueueService;
-use crate::command_job::CommandJob;
+use crate::internal::command_job::CommandJob;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -36,9 +36,8 @@ pub(super) async fn submit(
         return Err(invalid(&"the job has nothing to run; set its command or image").into());
     }
     let owner = caller.name().unwrap_or(&server.rules.user).to_owned();
-    let mut cluster = job
-        .into_submission(owner)
-        .map_err(|error| invalid(&error))?;
+    let mut cluster =
+        crate::internal::command_job::submission(job, owner).map_err(|error| invalid(&error))?;
     cluster.batch_name = name;
     let request = SubmitJobsRequest {
         clusters: vec![cluster],

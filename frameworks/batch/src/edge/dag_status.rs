@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use allotment_proto::allot::{DagView, ReportDagRequest};
+use allotment_proto::internal::allot::{DagView, ReportDagRequest};
 use prost::Message as _;
 use tonic::Status;
 

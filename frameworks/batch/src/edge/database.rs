@@ -12,9 +12,9 @@ use allotment_framework_sdk::runtime::{Storage, StorageContext, StorageError};
 use anyhow::{Context as _, anyhow};
 
 use super::projects::store::{MANIFESTS, PACKS};
-use crate::core::{QueueRecord, StoredQueue};
-use crate::store::{DATABASE_FILE, HistoryReader, QueueStore, QueueStoreError};
-use crate::table::ROWS_SPOOL;
+use crate::internal::core::{QueueRecord, StoredQueue};
+use crate::internal::store::{DATABASE_FILE, HistoryReader, QueueStore, QueueStoreError};
+use crate::internal::table::ROWS_SPOOL;
 
 /// The retry interval for event logs that could not be written.
 pub(super) const LOG_RETRY: Duration = Duration::from_secs(2);

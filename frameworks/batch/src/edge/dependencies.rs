@@ -2,15 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use allotment_proto::allot::{ClusterSubmission, SubmitJobsRequest};
+use allotment_proto::internal::allot::{ClusterSubmission, SubmitJobsRequest};
 use tonic::Status;
 
 use super::serve::{QueueServer, blocking, store_error};
-use crate::core::job::JobKey;
-use crate::job_options::array::ArrayIndices;
-use crate::job_options::dependency::{Dependencies, DependencyKind};
-use crate::job_options::{self, DEPENDENCIES};
-use crate::store::HistoryReader;
+use crate::internal::core::job::JobKey;
+use crate::internal::job_options;
+use crate::internal::job_options::dependency::DependencyKind;
+use crate::internal::store::HistoryReader;
 use crate::summary::JobReference;
 
 impl QueueServer {
@@ -20,8 +19,7 @@ impl QueueServer {
         &self,
         mut request: SubmitJobsRequest,
     ) -> Result<(SubmitJobsRequest, Vec<JobKey>), Status> {
-        let waits =
-            |it: &ClusterSubmission| job_options::policy_text(&it.template, DEPENDENCIES).is_some();
+        let waits = |it: &ClusterSubmission| job_options::of(&it.template).dependencies.is_some();
         if !request.clusters.iter().any(waits) {
             return Ok((request, Vec::new()));
         }
@@ -42,9 +40,8 @@ impl QueueServer {
 
 /// Returns the awaited clusters. The core rejects options that cannot be parsed.
 fn resolve(reader: &HistoryReader, cluster: &mut ClusterSubmission) -> Result<Vec<u32>, Status> {
-    let own = ArrayIndices::of(&cluster.template);
-    let text: Option<String> = job_options::get(&cluster.template, DEPENDENCIES);
-    let Some(Ok(mut all)) = text.map(|text| text.parse::<Dependencies>()) else {
+    let own = job_options::array_indices(&cluster.template);
+    let Some(mut all) = job_options::dependencies(&cluster.template) else {
         return Ok(Vec::new());
     };
     for condition in &mut all.conditions {
@@ -72,6 +69,6 @@ fn resolve(reader: &HistoryReader, cluster: &mut ClusterSubmission) -> Result<Ve
             _ => condition.kind = DependencyKind::Succeeded,
         }
     }
-    job_options::set(&mut cluster.template, DEPENDENCIES, all.to_string());
+    job_options::of_mut(&mut cluster.template).dependencies = Some(all.to_string());
     Ok(all.conditions.iter().map(|it| it.cluster).collect())
 }

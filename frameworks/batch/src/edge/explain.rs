@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use allotment_framework_sdk::runtime::{self, Explanation, Query, RECENT};
-use allotment_proto::allot::{
+use allotment_proto::internal::allot::{
     JobSelection, JobView, ListHistoryRequest, ListJobsRequest, WhyJobResponse,
 };
 use tonic::{Code, Status};
 
 use super::serve::QueueServer;
 use super::why::{self, JobDiagnosis};
-use crate::core::QueueCore;
-use crate::core::framework::{about_cluster, count_jobs};
-use crate::core::job::JobKey;
-use crate::core::submit_machine::SubmitMachine;
+use crate::internal::core::QueueCore;
+use crate::internal::core::framework::{about_cluster, count_jobs};
+use crate::internal::core::job::JobKey;
+use crate::internal::core::submit_machine::SubmitMachine;
 
 /// How many held and how many waiting clusters get their reason. Each is compared with all agents.
 const EXPLAINED_MAX: usize = 10;
@@ -98,7 +98,7 @@ impl QueueServer {
             }
         }
         if lists_all {
-            let latest = |reader: &crate::store::HistoryReader| {
+            let latest = |reader: &crate::internal::store::HistoryReader| {
                 reader.history(&ListHistoryRequest::default(), HISTORY_MAX)
             };
             let (history, _) = self.read_history(latest).await?;
@@ -155,7 +155,7 @@ impl QueueServer {
 }
 
 fn job_key(subject: &str) -> Option<JobKey> {
-    let (cluster, proc) = crate::client::parse(subject).ok()?;
+    let (cluster, proc) = crate::internal::client::parse(subject).ok()?;
     let proc = proc?;
     Some(JobKey { cluster, proc })
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use allotment_proto::allot::{JobSpec, SubmitJobsRequest};
+use allotment_proto::internal::allot::{JobSpec, SubmitJobsRequest};
 use tonic::Status;
 
 use super::permissions::QueueCaller;

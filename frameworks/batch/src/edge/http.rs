@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 
 use allotment_framework_sdk::runtime::Leader;
-use allotment_proto::allot;
+use allotment_proto::internal::allot;
 use axum::extract::Path as UrlPath;
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;

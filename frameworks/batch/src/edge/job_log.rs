@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use allotment_framework_sdk::sandbox::{SandboxesError, Window};
-use allotment_proto::allot;
+use allotment_proto::internal::allot;
 use allotment_types::{AgentId, TaskId};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
@@ -12,8 +12,8 @@ use tonic::Status;
 use super::http::{Streamed, async_stream};
 use super::serve::QueueServer;
 use super::submit_files::FileSession;
-use crate::core::job::JobKey;
-use crate::core::spool::{JobFileAccess, rebase_path};
+use crate::internal::core::job::JobKey;
+use crate::internal::core::spool::{JobFileAccess, rebase_path};
 
 /// How often a followed file is checked for new data.
 const POLL: Duration = Duration::from_millis(200);
@@ -174,7 +174,7 @@ impl QueueServer {
             cluster: job.cluster,
             proc: job.proc,
         };
-        let access = JobFileAccess::for_cluster(&self.spool_dir, key.cluster, spec);
+        let access = JobFileAccess::of_cluster(&self.spool_dir, key.cluster, spec);
         let path = match spec.spool {
             Some(_) => rebase_path(&access.outputs(key), path),
             None => path.to_owned(),

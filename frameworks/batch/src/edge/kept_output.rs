@@ -13,8 +13,8 @@ use super::submit_files::FileHost;
 use super::submit_files::operations::{FileError, OutputStep};
 use super::submit_files::output::OutputWriter;
 use super::transfer::{TransferManifest, run_blocking};
-use crate::core::checkpoints::FILES;
-use crate::core::{OutputTransfer, OutputTransferError, TransferFile};
+use crate::internal::core::checkpoints::FILES;
+use crate::internal::core::{OutputTransfer, OutputTransferError, TransferFile};
 
 const MANIFEST: &str = "manifest";
 

@@ -7,19 +7,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_proto::allot::{FilePiece, JobSelection, ListHistoryRequest};
+use allotment_proto::internal::allot::{FilePiece, JobSelection, ListHistoryRequest};
 use tonic::Status;
 
 use super::http::Streamed;
 use super::permissions::QueueCaller;
 use super::serve::{QueueServer, blocking};
 use super::{QueueRequest, spool_dir};
-use crate::core::job::JobKey;
-use crate::core::outside_machine::is_spooled_automatically;
-use crate::core::spool::JobFileAccess;
-use crate::core::{QueueCore, job_ad};
-use crate::job_options::policy_text;
-use crate::store::HistoryJob;
+use crate::internal::core::job::JobKey;
+use crate::internal::core::outside_machine::is_spooled_automatically;
+use crate::internal::core::spool::JobFileAccess;
+use crate::internal::core::{QueueCore, job_ad};
+use crate::internal::job_options::policy_text;
+use crate::internal::store::HistoryJob;
 use allotment_framework_sdk::runtime;
 
 /// The cleanup interval. It only delays freeing disk space, because commands evaluate the
@@ -162,7 +162,7 @@ impl QueueServer {
         let root = self.spool_dir.clone();
         let is_empty = move |HistoryJob { key, cluster, .. }: &HistoryJob| {
             let outputs =
-                JobFileAccess::for_cluster(&root, key.cluster, &cluster.template).outputs(*key);
+                JobFileAccess::of_cluster(&root, key.cluster, &cluster.template).outputs(*key);
             is_spooled_automatically(&cluster.template)
                 && cluster.log(key.proc).is_none()
                 && policy_text(&cluster.template, "LeaveJobInQueue").is_none()
@@ -208,7 +208,7 @@ impl QueueServer {
             )));
         };
         caller.check_is_owner(&cluster.owner)?;
-        let access = JobFileAccess::for_cluster(&self.spool_dir, key.cluster, &cluster.template);
+        let access = JobFileAccess::of_cluster(&self.spool_dir, key.cluster, &cluster.template);
         Ok(spool_dir::stream_output(
             self.directory.clone(),
             access,

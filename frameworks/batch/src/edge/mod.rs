@@ -55,4 +55,4 @@ mod usage;
 pub(crate) mod waiters;
 pub(crate) mod why;
 
-use crate::core::framework::QueueRequest;
+use crate::internal::core::framework::QueueRequest;

@@ -7,8 +7,8 @@ use nix::sys::signal::Signal;
 
 use super::serve::QueueServer;
 use super::submit_files::operations::{FileOperation, FileWrite};
-use crate::core::FinishedJob;
-use crate::core::job::JobKey;
+use crate::internal::core::FinishedJob;
+use crate::internal::core::job::JobKey;
 use crate::summary::JobPhase;
 
 /// Those who wait for the job should find the line, but a hung file system must not stop the queue.

@@ -11,13 +11,13 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as
 use std::path::{Path, PathBuf};
 
 use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
-use allotment_proto::allot::JobUser;
+use allotment_proto::internal::allot::JobUser;
 use rustix::fs::OFlags;
 
-use crate::core::spool::JobFileAccess;
-use crate::core::{OutputTransferError, TransferFile};
+use crate::internal::core::spool::JobFileAccess;
+use crate::internal::core::{OutputTransferError, TransferFile};
+use crate::internal::project::ResultsArchive;
 use crate::owner::{self, act_as};
-use crate::project::ResultsArchive;
 
 /// The files of one run.
 #[derive(Debug)]

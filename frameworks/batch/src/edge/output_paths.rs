@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use allotment_proto::allot::ClusterSubmission;
+use allotment_proto::internal::allot::ClusterSubmission;
 
 use crate::owner;
 
@@ -35,7 +35,8 @@ pub(super) fn check(cluster: &ClusterSubmission) -> Result<(), OutputPathError> 
     let patterns = cluster.tables.iter().flat_map(|table| &table.patterns);
     let specs = std::iter::once(template).chain(changes).chain(patterns);
     // The queue rejects relative paths. A path with placeholders is checked when its job runs.
-    let absolute = |path: &&String| path.starts_with('/') && !path.contains(crate::table::MARK);
+    let absolute =
+        |path: &&String| path.starts_with('/') && !path.contains(crate::internal::table::MARK);
     let logs = specs
         .clone()
         .flat_map(|spec| &spec.log)

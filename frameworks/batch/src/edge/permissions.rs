@@ -12,11 +12,11 @@
 use std::sync::Arc;
 
 use allotment_framework_sdk::security::{AuthContext, Caller, Denied, Object, Right};
-use allotment_proto::allot::{JobSelection, JobUser, JobView, SubmitJobsRequest};
+use allotment_proto::internal::allot::{JobSelection, JobUser, JobView, SubmitJobsRequest};
 use tonic::{Request, Status};
 
-use crate::core::QueueRejection;
-use crate::core::job::JobKey;
+use crate::internal::core::QueueRejection;
+use crate::internal::core::job::JobKey;
 use crate::owner;
 
 /// The metadata key in which a command states the calling Unix user.
@@ -337,7 +337,7 @@ pub(crate) fn restrict_to_own(
 #[cfg(test)]
 mod tests {
     use allotment_framework_sdk::security::PrincipalKind;
-    use allotment_proto::allot::ClusterSubmission;
+    use allotment_proto::internal::allot::ClusterSubmission;
 
     use super::*;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use allotment_proto::allot::{JobActionResponse, JobSelection, JobUser};
+use allotment_proto::internal::allot::{JobActionResponse, JobSelection, JobUser};
 use prost::Message as _;
 use tonic::{Response, Status};
 
@@ -12,12 +12,12 @@ use super::QueueRequest;
 use super::permissions::QueueCaller;
 use super::serve::{QueueServer, blocking};
 use super::submit_machines::replica_on;
-use crate::core::job::{JobCluster, JobKey};
-use crate::core::schedules::StoredSchedule;
-use crate::core::submit_machine::{ClusterPaths, SubmitMachine};
-use crate::core::{QueueCore, QueueRejection};
+use crate::internal::core::job::{JobCluster, JobKey};
+use crate::internal::core::schedules::StoredSchedule;
+use crate::internal::core::submit_machine::{ClusterPaths, SubmitMachine};
+use crate::internal::core::{QueueCore, QueueRejection};
+use crate::internal::protocol::Relocation;
 use crate::local_files::LocalFiles;
-use crate::protocol::Relocation;
 
 struct ClusterToMove {
     id: u32,
@@ -37,7 +37,7 @@ fn clusters_to_move(
     Vec::from_iter(clusters.map(|(id, cluster)| ClusterToMove {
         id,
         machine: cluster.machine.clone(),
-        paths: ClusterPaths::of(&cluster.template, cluster.descriptions()),
+        paths: ClusterPaths::of_specs(&cluster.template, cluster.descriptions()),
         user: cluster.template.user.clone(),
     }))
 }
@@ -120,7 +120,7 @@ impl QueueServer {
             let group = server.directory.group();
             Ok(Vec::from_iter(schedules.into_iter().map(|(name, it)| {
                 let (paths, user) = (
-                    ClusterPaths::of_submission(&it.job),
+                    ClusterPaths::of_cluster(&it.job),
                     it.job.template.user.as_ref(),
                 );
                 let location = server.locate_paths(group.as_ref(), Some(&target), paths, user);

@@ -2,7 +2,6 @@
 
 use allotment_framework_sdk::runtime::{Access, Audit, Leader, Routes};
 use allotment_proto::MESSAGE_LEN_MAX;
-use allotment_proto::allot::batch_server::BatchServer;
 use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{any, get, post};
@@ -13,6 +12,7 @@ use super::http::{not_found, serve_input};
 use super::service::BatchQueueService;
 use super::submit_files::links;
 use crate::summary::SUMMARIZE_PATH;
+use crate::wire::batch_server::BatchServer;
 
 /// The methods whose calls go to the audit log even if they are allowed.
 const MUTATING_METHODS: [&str; 8] = [

@@ -3,7 +3,7 @@
 
 use allotment_framework_sdk::runtime::{Access, Failure, Leader, Routes};
 use allotment_framework_sdk::security::{AuthContext, Caller, Right};
-use allotment_proto::allot::SubmitJobsRequest;
+use allotment_proto::internal::allot::SubmitJobsRequest;
 use axum::body::Bytes;
 use axum::extract::{FromRequestParts, Path};
 use axum::routing::get;
@@ -18,9 +18,11 @@ use tonic::Status;
 use super::QueueRequest;
 use super::permissions::QueueCaller;
 use super::service::BatchQueueService;
-use crate::core::schedules::{ScheduleChange, ScheduleRejection, ScheduleRequest, StoredSchedule};
-use crate::core::submit_machine::SubmitMachine;
-use crate::core::{QueueCore, QueueReply};
+use crate::internal::core::schedules::{
+    ScheduleChange, ScheduleRejection, ScheduleRequest, StoredSchedule,
+};
+use crate::internal::core::submit_machine::SubmitMachine;
+use crate::internal::core::{QueueCore, QueueReply};
 use crate::schedule_api::{ScheduleDefinition, SchedulePatch, ScheduleView, check_name};
 
 type QueueLeader = Leader<BatchQueueService>;
@@ -135,7 +137,7 @@ async fn put(leader: QueueLeader, call: ScheduleCall, body: Bytes) -> ScheduleRe
     });
     let owner = call.claimed.as_deref().or_else(|| caller.name());
     let owner = owner.unwrap_or(&leader.state.rules.user).to_owned();
-    let job = definition.job.into_submission(owner);
+    let job = crate::internal::command_job::submission(definition.job, owner);
     let clusters = vec![job.map_err(|error| invalid(&error))?];
     let prepared = (leader.state).prepare_submission(
         caller,

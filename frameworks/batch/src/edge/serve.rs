@@ -6,9 +6,8 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use allotment_framework_sdk::runtime::Handle;
 use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
 use allotment_framework_sdk::security::{AuthContext, Credentials, Right};
-use allotment_proto::allot;
-use allotment_proto::allot::JobSelection;
-use allotment_proto::allot::batch_server::Batch;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::JobSelection;
 use futures_util::StreamExt as _;
 use tokio::sync::{Mutex, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -23,16 +22,19 @@ use super::submit_files::links::ReplicaLinks;
 use super::transfer::SandboxAccess;
 use super::waiters::{WaitSelectionCounts, Waiters};
 use super::{QueueRequest, output_paths, spool_dir, submit_machines, time_limits};
-use crate::core::job::JobKey;
-use crate::core::outside_machine::is_spooled_automatically;
-use crate::core::remote_files::FileLocation;
-use crate::core::schedules::ScheduleRejection;
-use crate::core::submit_machine::SubmitMachine;
-use crate::core::{InvalidQueueRequest, JobAction, QueueCore, QueueRejection, QueueReply, view};
 use crate::edge::spool::InputFileServer;
+use crate::internal::core::job::JobKey;
+use crate::internal::core::outside_machine::is_spooled_automatically;
+use crate::internal::core::remote_files::FileLocation;
+use crate::internal::core::schedules::ScheduleRejection;
+use crate::internal::core::submit_machine::SubmitMachine;
+use crate::internal::core::{
+    InvalidQueueRequest, JobAction, QueueCore, QueueRejection, QueueReply, view,
+};
+use crate::internal::protocol::{self, DEFERRED_HEADER, Relocation};
+use crate::internal::store::{HistoryJob, HistoryReader, QueueStoreError};
 use crate::local_files::LocalFiles;
-use crate::protocol::{self, DEFERRED_HEADER, Relocation};
-use crate::store::{HistoryJob, HistoryReader, QueueStoreError};
+use crate::wire::batch_server::Batch;
 
 /// The maximum number of jobs in one response.
 const PAGE_MAX: usize = 2000;

@@ -22,11 +22,13 @@ use super::spool_space::SpoolSpace;
 use super::transfer::{OutputTransfers, SandboxAccess};
 use super::{routes, spool_dir, submit_machines};
 use crate::config::{BatchConfig, FAILOVER_TIMEOUT};
-use crate::core::sharing::FileSharing;
-use crate::core::submit_machine::SubmitMachine;
-use crate::core::{OutputTransfer, QueueCore, QueueEffect, QueueInput, QueueReply, QueueSettings};
+use crate::internal::core::sharing::FileSharing;
+use crate::internal::core::submit_machine::SubmitMachine;
+use crate::internal::core::{
+    OutputTransfer, QueueCore, QueueEffect, QueueInput, QueueReply, QueueSettings,
+};
+use crate::internal::store::QueueStore;
 use crate::local_files::LocalFiles;
-use crate::store::QueueStore;
 
 /// Describes this framework to the `allot` binary.
 pub const DESCRIPTOR: Descriptor = Descriptor {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use allotment_framework_sdk::runtime::{Access, Audit, Leader, Process, Routes};
 use allotment_framework_sdk::security::Right;
-use allotment_proto::allot::{
+use allotment_proto::internal::allot::{
     ClusterSubmission, JobActionResponse, JobId, JobSelection, JobSpec, SubmitJobsRequest,
 };
 use axum::response::IntoResponse as _;
@@ -17,11 +17,10 @@ use tonic::{Request, Response, Status};
 use super::permissions::{self, QueueCaller};
 use super::serve::{QueueServer, blocking};
 use super::service::BatchQueueService;
-use crate::core::job::{JobCluster, JobKey};
-use crate::core::rerun::{RerunError, RerunRequest};
-use crate::job_options::dependency::Dependencies;
-use crate::job_options::slurm::{STEPS_PREFIX, SlurmJob};
-use crate::job_options::{self, DEPENDENCIES};
+use crate::internal::core::job::{JobCluster, JobKey};
+use crate::internal::core::rerun::{RerunError, RerunRequest};
+use crate::internal::job_options;
+use crate::internal::job_options::slurm::STEPS_PREFIX;
 use crate::slurm_api::{
     CAN_MAIL_PATH, JOBS_MAX, LIST_STEPS_PATH, REQUEUE_PATH, RequeueRequest, StepPages,
     StepsRequest, StepsResponse,
@@ -180,8 +179,7 @@ impl QueueServer {
             let Some(job) = reader.show(JobKey { cluster: id, proc })? else {
                 return Ok(None);
             };
-            let text: Option<String> = job_options::get(&job.cluster.template, DEPENDENCIES);
-            let awaited = text.and_then(|text| text.parse::<Dependencies>().ok());
+            let awaited = job_options::dependencies(&job.cluster.template);
             let mut failures = Vec::new();
             for condition in awaited.iter().flat_map(|it| &it.conditions) {
                 failures.extend(reader.failures(condition.cluster)?);
@@ -214,7 +212,7 @@ impl QueueServer {
         cluster: &JobCluster,
     ) -> Result<(), Status> {
         caller.check_may_act_for(&cluster.owner)?;
-        if !SlurmJob::of(&cluster.template).is_some_and(|job| job.requeues) {
+        if !job_options::slurm_job(&cluster.template).is_some_and(|job| job.requeues) {
             return Err(Status::failed_precondition(format!(
                 "job {id} is not a script of sbatch, or has --no-requeue; submit it again"
             )));

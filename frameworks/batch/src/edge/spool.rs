@@ -12,14 +12,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use allotment_framework_sdk::{Call, Uri};
-use allotment_proto::allot::JobUser;
+use allotment_proto::internal::allot::JobUser;
 use allotment_types::TaskId;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::core::spool::is_single_file;
-use crate::core::submit_machine::SubmitMachine;
-use crate::core::{ARCHIVE_PREFIX, QueueCore, SPOOL_SCHEME};
+use crate::internal::core::spool::is_single_file;
+use crate::internal::core::submit_machine::SubmitMachine;
+use crate::internal::core::{ARCHIVE_PREFIX, QueueCore, SPOOL_SCHEME};
 use crate::owner::{self, act_as};
 
 /// The number of archive bytes that are sent at a time.

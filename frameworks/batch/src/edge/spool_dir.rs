@@ -1,4 +1,4 @@
-//! File operations on the queue's spool directory ([`crate::core::spool`]).
+//! File operations on the queue's spool directory ([`crate::internal::core::spool`]).
 //!
 //! It receives files from remote submitters, sends their output back and deletes unused files. The
 //! directory holds only regular files and directories.
@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use allotment_proto::allot::{FilePiece, SubmitJobsRequest};
+use allotment_proto::internal::allot::{FilePiece, SubmitJobsRequest};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -18,11 +18,11 @@ use super::dag_status::DAGS_DIRECTORY;
 use super::http::Streamed;
 use super::permissions::QueueCaller;
 use super::spool_space::TEAM_FILE;
-use crate::core::job::JobKey;
-use crate::core::spool::{JobFileAccess, rebase_path};
 use crate::file_chunks::{self, FileChunks};
-use crate::protocol::expired;
-use crate::table::{ROWS_FILE, ROWS_MAX, ROWS_SPOOL};
+use crate::internal::core::job::JobKey;
+use crate::internal::core::spool::{JobFileAccess, rebase_path};
+use crate::internal::protocol::expired;
+use crate::internal::table::{ROWS_FILE, ROWS_MAX, ROWS_SPOOL};
 use allotment_framework_sdk::runtime;
 use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
 

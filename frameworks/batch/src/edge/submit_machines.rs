@@ -9,7 +9,7 @@ use std::time::Duration;
 use allotment_framework_sdk::runtime::replication::ReplicaGroup;
 use allotment_framework_sdk::runtime::{Failure, Leader};
 use allotment_framework_sdk::security::{Caller, Right};
-use allotment_proto::allot::{ClusterSubmission, JobUser};
+use allotment_proto::internal::allot::{ClusterSubmission, JobUser};
 use axum::{Extension, Json};
 use prost::Message as _;
 use serde_json::{Value, json};
@@ -21,13 +21,15 @@ use super::serve::{QueueServer, blocking};
 use super::service::BatchQueueService;
 use super::submit_files::FileHost;
 use super::submit_files::operations::{FileError, FileOperation};
-use crate::core::job::JobKey;
-use crate::core::outside_machine::{self, AUTOMATIC_SPOOL, OutsideRejection, OutsideSubmission};
-use crate::core::remote_files::FileLocation;
-use crate::core::submit_machine::{ClusterPaths, SubmitMachine};
-use crate::core::{QueueCore, QueueInput, StoredQueue};
+use crate::internal::core::job::JobKey;
+use crate::internal::core::outside_machine::{
+    self, AUTOMATIC_SPOOL, OutsideRejection, OutsideSubmission,
+};
+use crate::internal::core::remote_files::FileLocation;
+use crate::internal::core::submit_machine::{ClusterPaths, SubmitMachine};
+use crate::internal::core::{QueueCore, QueueInput, StoredQueue};
+use crate::internal::protocol::{ORIGIN_HEADER, UPLOAD_HEADER};
 use crate::local_files::LocalFiles;
-use crate::protocol::{ORIGIN_HEADER, UPLOAD_HEADER};
 
 /// How often remote files are looked for, in case their file system has been mounted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -111,12 +113,13 @@ impl QueueServer {
         if let Some(host) =
             host.filter(|_| outside_machine::is_spooled_automatically(&cluster.template))
         {
-            crate::job_options::set(&mut cluster.template, outside_machine::SUBMIT_HOST, host);
+            crate::internal::job_options::of_mut(&mut cluster.template).submit_host =
+                Some(host.into());
         }
         if cluster.template.spool.is_some() {
             return Ok(FileLocation::default());
         }
-        let paths = ClusterPaths::of_submission(cluster);
+        let paths = ClusterPaths::of_cluster(cluster);
         Ok(self.locate_paths(group, origin, paths, cluster.template.user.as_ref()))
     }
 
@@ -139,7 +142,7 @@ impl QueueServer {
         origin: &SubmitMachine,
         cluster: &ClusterSubmission,
     ) -> Result<OutsideSubmission, Status> {
-        let paths = ClusterPaths::of_submission(cluster);
+        let paths = ClusterPaths::of_cluster(cluster);
         let machine = on_origin(origin, paths, cluster.template.user.as_ref());
         if self.local.shares_directories(&machine)
             || (self.has_domain && LocalFiles::may_share_directories(&machine))

@@ -17,8 +17,8 @@ use super::http::{Streamed, async_stream};
 use super::permissions::{self, QueueCaller};
 use super::serve::QueueServer;
 use super::service::BatchQueueService;
-use crate::core::summary::SummaryFilter;
-use crate::protocol::COMPLETING_HEADER;
+use crate::internal::core::summary::SummaryFilter;
+use crate::internal::protocol::COMPLETING_HEADER;
 use crate::summary::{ClusterSummary, NodeClass, SiteSummary, SummaryPage, SummaryRequest};
 
 /// The most rows in one message.

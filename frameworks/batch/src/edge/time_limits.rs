@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::runtime;
 use allotment_framework_sdk::security::{Pool, PrincipalKind, Right};
-use allotment_proto::allot::{JobActionResponse, JobSelection, JobSpec};
+use allotment_proto::internal::allot::{JobActionResponse, JobSelection, JobSpec};
 use allotment_types::FrameworkId;
 use axum::body::Body;
 use futures_util::{StreamExt as _, stream};
@@ -14,8 +14,8 @@ use tonic::{Response, Status};
 use super::QueueRequest;
 use super::permissions::QueueCaller;
 use super::serve::QueueServer;
-use crate::core::time_limits::LimitedRun;
-use crate::job_options::{self, TIME_LIMIT};
+use crate::internal::core::time_limits::LimitedRun;
+use crate::internal::job_options::{self, TIME_LIMIT};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of concurrent requests.
@@ -23,6 +23,9 @@ const PARALLEL: usize = 64;
 
 /// The text of the time limit among changes, as an attribute or as the option.
 pub(super) fn requested(changes: &JobSpec) -> Option<String> {
+    if let Some(seconds) = job_options::of(changes).time_limit_seconds {
+        return Some(seconds.to_string());
+    }
     let lists = [&changes.attributes, &changes.policies]
         .into_iter()
         .flatten();
@@ -69,7 +72,7 @@ impl QueueServer {
         let shortest = self
             .inspect(move |core| core.shortest_time_limit(&selected))
             .await?;
-        let is_option = job_options::policy_text(&changes, TIME_LIMIT).is_some();
+        let is_option = job_options::of(&changes).time_limit_seconds.is_some();
         let Some(shortest) = shortest.or_else(|| is_option.then_some(u32::MAX)) else {
             return self
                 .change_jobs(QueueRequest::Edit(selection, Box::new(changes)))
@@ -92,11 +95,7 @@ impl QueueServer {
             list.items
                 .retain(|it| !it.name.eq_ignore_ascii_case(TIME_LIMIT));
         }
-        job_options::set(
-            &mut changes,
-            TIME_LIMIT,
-            limit.map_or(serde_json::Value::Bool(false), serde_json::Value::from),
-        );
+        job_options::of_mut(&mut changes).time_limit_seconds = Some(seconds);
         changes.runtime_seconds = Some(seconds.into());
         let edit = QueueRequest::Edit(selection.clone(), Box::new(changes));
         let response = self.change_jobs(edit).await?;

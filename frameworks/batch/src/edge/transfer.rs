@@ -28,9 +28,9 @@ use super::submit_files::FileHost;
 use super::submit_files::links::ReplicaLinks;
 use super::submit_files::operations::{FileError, OutputStep};
 use super::submit_files::output::OutputWriter;
-use crate::core::checkpoints::FILES;
-use crate::core::output_transfer::{self, OutputSelection};
-use crate::core::{
+use crate::internal::core::checkpoints::FILES;
+use crate::internal::core::output_transfer::{self, OutputSelection};
+use crate::internal::core::{
     OutputRoute, OutputTransfer, OutputTransferError, QueueCore, QueueInput, TransferFile,
 };
 use sandbox::{ReadTarget, RunSandbox};

@@ -11,8 +11,8 @@ use serde::Deserialize;
 use tokio::time::{Instant, sleep_until};
 
 use super::serve::QueueServer;
-use crate::core::QueueInput;
-use crate::core::usage::RunUsageSample;
+use crate::internal::core::QueueInput;
+use crate::internal::core::usage::RunUsageSample;
 use allotment_framework_sdk::runtime;
 
 const INTERVAL: Duration = Duration::from_secs(5);

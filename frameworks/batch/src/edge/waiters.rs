@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use allotment_proto::allot::{EndedJob, JobSelection, WaitJobsEvent};
+use allotment_proto::internal::allot::{EndedJob, JobSelection, WaitJobsEvent};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::core::job::JobKey;
-use crate::core::{FinishedJob, QueueCore};
+use crate::internal::core::job::JobKey;
+use crate::internal::core::{FinishedJob, QueueCore};
 
 /// The maximum number of jobs in one event, which must fit in a message.
 const EVENT_MAX: usize = 50_000;

@@ -8,12 +8,12 @@ use allotment_classads::{AdEnvironment, AdExpression, ClassAd, matches};
 use allotment_framework_sdk::cluster::{Agent, Cluster};
 use allotment_framework_sdk::plan::WaitReason;
 use allotment_framework_sdk::sandbox::Sandbox;
-use allotment_proto::allot::JobView;
+use allotment_proto::internal::allot::JobView;
 use allotment_types::{Fixed, ResourceName, Resources};
 
-use crate::core::job::{BatchJobState, JobKey};
-use crate::core::{QueueCore, machine, scalar};
-use crate::job_options::nodes::{NodeMachine, NodeRequest};
+use crate::internal::core::job::{BatchJobState, JobKey};
+use crate::internal::core::{QueueCore, machine, scalar};
+use crate::internal::job_options::nodes::{NodeMachine, NodeRequest};
 
 /// Listing more agents than this stalls the master's scheduling noticeably.
 const LISTED_AGENTS_MAX: usize = 1000;
@@ -162,7 +162,7 @@ impl JobDiagnosis {
         }
         if let Some((name, max)) = &self.exhausted_limit {
             let max = Fixed::from_thousandths(*max);
-            lines.push(match crate::core::limits::is_of_cluster(name) {
+            lines.push(match crate::internal::core::limits::is_of_cluster(name) {
                 true => format!(
                     "its array limit or max_materialize lets {max} jobs of its cluster run at a time"
                 ),

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use allotment_proto::allot::{ClusterSubmission, JobSpec, ProcRun};
+use allotment_proto::internal::allot::{ClusterSubmission, ProcRun};
 
 /// The most jobs of an array.
 pub const ARRAY_LEN_MAX: u32 = 1_000_000;
@@ -112,12 +112,6 @@ impl fmt::Display for ArrayIndices {
 }
 
 impl ArrayIndices {
-    /// The indices in a cluster's template.
-    pub fn of(template: &JobSpec) -> Option<Self> {
-        let text: String = super::get(template, super::ARRAY_INDICES)?;
-        text.parse().ok()
-    }
-
     /// The number of indices.
     pub const fn count(&self) -> u32 {
         self.len
@@ -203,19 +197,15 @@ impl FromStr for ArrayRequest {
     }
 }
 
-impl ArrayRequest {
-    /// Makes a submission this array.
-    pub fn apply(&self, cluster: &mut ClusterSubmission) {
-        let template = &mut cluster.template;
-        super::set(template, super::ARRAY_INDICES, self.indices.to_string());
-        if let Some(throttle) = self.throttle {
-            super::set(template, super::ARRAY_THROTTLE, throttle);
-        }
-        cluster.procs = vec![ProcRun {
-            count: self.indices.count(),
-            changes: None,
-        }];
-    }
+/// Makes a submission this array.
+pub fn apply(array: &ArrayRequest, cluster: &mut ClusterSubmission) {
+    let options = super::of_mut(&mut cluster.template);
+    options.array_indices = Some(array.indices.to_string());
+    options.array_throttle = array.throttle.or(options.array_throttle);
+    cluster.procs = vec![ProcRun {
+        count: array.indices.count(),
+        changes: None,
+    }];
 }
 
 #[cfg(test)]

@@ -76,7 +76,7 @@ pub enum DependencyError {
 /// Parses `12`, `12_3`, `12.3` or `12_*`.
 fn parse_job(text: &str) -> Option<(u32, Option<u32>)> {
     let text = text.strip_suffix("_*").unwrap_or(text);
-    crate::client::parse(text).ok()
+    crate::internal::client::parse(text).ok()
 }
 
 impl FromStr for Dependencies {

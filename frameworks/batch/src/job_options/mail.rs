@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use allotment_proto::allot::JobSpec;
+use allotment_proto::internal::allot::{JobMail, JobSpec};
 use serde::{Deserialize, Serialize};
-
-use super::SLURM_MAIL;
 
 /// RFC 5321's limit for one address, and so for a list here.
 const RECIPIENTS_LEN_MAX: usize = 254;
@@ -81,13 +79,8 @@ impl MailRequest {
 
     /// The request in a job's description, if it is valid.
     pub(crate) fn of(spec: &JobSpec) -> Option<Self> {
-        let request: Self = serde_json::from_str(&super::get::<String>(spec, SLURM_MAIL)?).ok()?;
-        are_recipients(&request.to).then_some(request)
-    }
-
-    /// Stores it in a job's description.
-    pub fn store(&self, spec: &mut JobSpec) {
-        super::set(spec, SLURM_MAIL, serde_json::json!(self).to_string());
+        let mail = super::of(spec).mail.as_ref()?;
+        are_recipients(&mail.to).then(|| mail.clone().into())
     }
 
     pub(crate) fn has(&self, name: &str) -> bool {
@@ -96,6 +89,20 @@ impl MailRequest {
 
     pub(crate) fn recipients(&self) -> &str {
         &self.to
+    }
+}
+
+impl From<JobMail> for MailRequest {
+    fn from(JobMail { types, to }: JobMail) -> Self {
+        let types = types.into_iter().collect();
+        Self { types, to }
+    }
+}
+
+impl From<MailRequest> for JobMail {
+    fn from(MailRequest { types, to }: MailRequest) -> Self {
+        let types = types.into_iter().collect();
+        Self { types, to }
     }
 }
 

@@ -1,55 +1,90 @@
 //! Options of a job that HTCondor lacks: arrays, dependencies, time limits and Slurm's settings.
-//!
-//! `JobSpec` is a released type, so they are stored among its `policies`, each as a literal that is
-//! valid in both JSON and ClassAds.
+//! `job_options.proto` defines them.
 //!
 //! - [`mod@array`]: the indices of a job array. [`dependency`]: the jobs that a cluster waits for.
 //! - [`slurm`]: a job of `sbatch`, `srun` or `salloc`. [`file_pattern`]: the names of its files.
 //! - [`nodes`]: the number and sizes of its nodes. [`mail`]: who hears of its events.
+//! - [`attributes`]: the options in a job's ad.
 
 pub mod array;
+pub mod attributes;
 pub mod dependency;
 pub mod file_pattern;
 pub mod mail;
 pub mod nodes;
 pub mod slurm;
 
-use allotment_proto::allot::{JobSpec, JobVariable};
-use serde::de::DeserializeOwned;
+use std::sync::LazyLock;
 
-/// The procs of the cluster, as [`array::ArrayIndices`]. Without it they are numbered from 0.
-pub const ARRAY_INDICES: &str = "ArrayIndices";
-/// How many jobs of the cluster may run at once.
-pub const ARRAY_THROTTLE: &str = "ArrayThrottle";
-/// The cluster's [`dependency::Dependencies`].
-pub const DEPENDENCIES: &str = "Dependencies";
-/// Whether jobs are removed once their dependencies can no longer be satisfied.
-pub const REMOVE_IF_UNSATISFIABLE: &str = "RemoveIfUnsatisfiable";
-/// The seconds after which a run is killed and fails.
-pub const TIME_LIMIT: &str = "TimeLimit";
-/// The cluster's [`slurm::SlurmJob`], as JSON in a string.
-pub const SLURM_JOB: &str = "SlurmJob";
-/// The cluster's [`nodes::NodeRequest`], as JSON in a string.
-pub const SLURM_NODES: &str = "SlurmNodes";
-/// The cluster's [`mail::MailRequest`], as JSON in a string.
-pub const SLURM_MAIL: &str = "SlurmMail";
-/// The working directory inside the job's image.
-pub const CONTAINER_WORKDIR: &str = "ContainerWorkdir";
+use allotment_proto::internal::allot::{JobOptions, JobSpec, JobVariable};
 
-const ALL: [&str; 8] = [
-    ARRAY_INDICES,
-    ARRAY_THROTTLE,
-    DEPENDENCIES,
-    TIME_LIMIT,
-    SLURM_JOB,
-    SLURM_NODES,
-    SLURM_MAIL,
-    CONTAINER_WORKDIR,
-];
+pub use attributes::{
+    ARRAY_INDICES, ARRAY_THROTTLE, CONTAINER_WORKDIR, DEPENDENCIES, REMOVE_IF_UNSATISFIABLE,
+    SLURM_JOB, SLURM_MAIL, SLURM_NODES, TIME_LIMIT,
+};
+use attributes::{OPTION_ATTRIBUTES, OptionAttribute};
+
+/// A job's options.
+pub fn of(spec: &JobSpec) -> &JobOptions {
+    static NONE: LazyLock<JobOptions> = LazyLock::new(JobOptions::default);
+    spec.options.as_deref().unwrap_or(&NONE)
+}
+
+/// A job's options, to set one.
+pub fn of_mut(spec: &mut JobSpec) -> &mut JobOptions {
+    spec.options.get_or_insert_default()
+}
+
+/// The indices in a cluster's template.
+pub fn array_indices(template: &JobSpec) -> Option<array::ArrayIndices> {
+    of(template).array_indices.as_ref()?.parse().ok()
+}
+
+/// What a cluster with this template waits for.
+pub fn dependencies(template: &JobSpec) -> Option<dependency::Dependencies> {
+    of(template).dependencies.as_ref()?.parse().ok()
+}
+
+/// The seconds after which a run of the job is killed.
+pub fn time_limit(spec: &JobSpec) -> Option<u32> {
+    of(spec).time_limit_seconds.filter(|seconds| *seconds > 0)
+}
+
+/// Whether it is a job of Slurm's commands.
+pub fn is_slurm(spec: &JobSpec) -> bool {
+    of(spec).slurm.is_some()
+}
+
+/// The settings of such a job.
+pub fn slurm_job(spec: &JobSpec) -> Option<slurm::SlurmJob> {
+    of(spec).slurm.clone().map(Into::into)
+}
+
+/// The request of a job whose nodes the queue is to choose.
+pub fn node_request(spec: &JobSpec) -> Option<nodes::NodeRequest> {
+    of(spec).node_sizing.map(Into::into)
+}
+
+/// `before`, with the options that `changes` has in place of its own.
+pub(crate) fn merge(before: JobOptions, changes: JobOptions) -> JobOptions {
+    macro_rules! merged {
+        ($($field:ident)*) => { JobOptions { $($field: changes.$field.or(before.$field)),* } };
+    }
+    merged!(
+        array_indices array_throttle dependencies remove_if_unsatisfiable time_limit_seconds slurm
+        node_sizing mail container_workdir project submit_host
+    )
+}
 
 /// The option with this name in any case, as the names of attributes are compared.
-pub(crate) fn option_named(name: &str) -> Option<&'static str> {
-    ALL.into_iter().find(|it| it.eq_ignore_ascii_case(name))
+pub(crate) fn option_named(name: &str) -> Option<&'static OptionAttribute> {
+    (OPTION_ATTRIBUTES.iter()).find(|it| it.is_user_option && it.name.eq_ignore_ascii_case(name))
+}
+
+/// Whether a job has an option that a queue before format 9 would ignore.
+pub fn has_any(spec: &JobSpec) -> bool {
+    let mut all = OPTION_ATTRIBUTES.iter().filter(|it| it.is_user_option);
+    (spec.options.as_ref()).is_some_and(|options| all.any(|it| it.literal(options).is_some()))
 }
 
 /// The expression of one of a job's policies.
@@ -60,23 +95,12 @@ pub fn policy_text<'a>(spec: &'a JobSpec, name: &str) -> Option<&'a str> {
         .map(|policy| policy.value.as_str())
 }
 
-/// The value of an option, if it is set and has this type.
-pub fn get<T: DeserializeOwned>(spec: &JobSpec, name: &str) -> Option<T> {
-    serde_json::from_str(policy_text(spec, name)?).ok()
-}
-
-/// Sets an option, or another policy with a literal value.
-pub fn set(spec: &mut JobSpec, name: &str, value: impl Into<serde_json::Value>) {
+/// Sets a policy to a literal.
+pub fn set_policy(spec: &mut JobSpec, name: &str, value: impl Into<serde_json::Value>) {
     let items = &mut spec.policies.get_or_insert_default().items;
     items.retain(|policy| policy.name != name);
     items.push(JobVariable {
         name: name.to_owned(),
         value: value.into().to_string(),
     });
-}
-
-/// Whether a job has any of these options. An earlier queue would ignore them.
-pub fn has_any(spec: &JobSpec) -> bool {
-    let mut policies = spec.policies.iter().flat_map(|list| &list.items);
-    policies.any(|policy| ALL.contains(&policy.name.as_str()))
 }

@@ -3,12 +3,12 @@
 //! A job gets the fewest nodes that hold it, and the smallest of those. Its tasks and GPUs are spread
 //! as evenly as the nodes allow.
 
-use allotment_proto::allot::{JobParallel, JobSpec, ProcRun};
+use allotment_proto::internal::allot::node_sizing::Memory;
+use allotment_proto::internal::allot::{JobParallel, JobSpec, NodeSizing, ProcRun};
 use allotment_types::{ResourceName, Resources};
 use serde::{Deserialize, Serialize};
 
-use super::SLURM_NODES;
-use crate::core::NODES_MAX;
+use crate::internal::core::NODES_MAX;
 
 /// Slurm's default `MaxTasksPerNode`.
 pub const TASKS_PER_NODE_MAX: u32 = 512;
@@ -63,6 +63,59 @@ pub struct NodeRequest {
     pub overcommits: bool,
     /// `--exclusive`.
     pub is_exclusive: bool,
+}
+
+impl From<NodeSizing> for NodeRequest {
+    fn from(it: NodeSizing) -> Self {
+        Self {
+            nodes: (it.nodes_min, it.nodes_max),
+            memory: match it.memory {
+                None => MemoryRequest::All,
+                Some(Memory::MibPerNode(mib)) => MemoryRequest::PerNode(mib),
+                Some(Memory::MibPerCpu(mib)) => MemoryRequest::PerCpu(mib),
+                Some(Memory::MibPerGpu(mib)) => MemoryRequest::PerGpu(mib),
+            },
+            prefers_most: it.prefers_most,
+            tasks: it.tasks,
+            tasks_per_node: it.tasks_per_node,
+            tasks_per_gpu: it.tasks_per_gpu,
+            cpus_per_task: it.cpus_per_task,
+            cpus_per_gpu: it.cpus_per_gpu,
+            cpus_min: it.cpus_min,
+            gpus: it.gpus,
+            gpus_per_node: it.gpus_per_node,
+            gpus_per_task: it.gpus_per_task,
+            overcommits: it.overcommits,
+            is_exclusive: it.is_exclusive,
+        }
+    }
+}
+
+impl From<NodeRequest> for NodeSizing {
+    fn from(it: NodeRequest) -> Self {
+        Self {
+            nodes_min: it.nodes.0,
+            nodes_max: it.nodes.1,
+            memory: match it.memory {
+                MemoryRequest::All => None,
+                MemoryRequest::PerNode(mib) => Some(Memory::MibPerNode(mib)),
+                MemoryRequest::PerCpu(mib) => Some(Memory::MibPerCpu(mib)),
+                MemoryRequest::PerGpu(mib) => Some(Memory::MibPerGpu(mib)),
+            },
+            prefers_most: it.prefers_most,
+            tasks: it.tasks,
+            tasks_per_node: it.tasks_per_node,
+            tasks_per_gpu: it.tasks_per_gpu,
+            cpus_per_task: it.cpus_per_task,
+            cpus_per_gpu: it.cpus_per_gpu,
+            cpus_min: it.cpus_min,
+            gpus: it.gpus,
+            gpus_per_node: it.gpus_per_node,
+            gpus_per_task: it.gpus_per_task,
+            overcommits: it.overcommits,
+            is_exclusive: it.is_exclusive,
+        }
+    }
 }
 
 /// Whole amounts.
@@ -194,20 +247,6 @@ fn smallest_sufficient(order: &[Candidate], n: usize, needed: [u32; 2]) -> Optio
 }
 
 impl NodeRequest {
-    /// The request in a job's description, if the queue is to choose its nodes.
-    pub fn of(spec: &JobSpec) -> Option<Self> {
-        serde_json::from_str(&super::get::<String>(spec, SLURM_NODES)?).ok()
-    }
-
-    /// Lets the queue choose the job's nodes when it starts.
-    pub fn store(&self, spec: &mut JobSpec) {
-        let mut fields = serde_json::json!(self);
-        if let Some(fields) = fields.as_object_mut() {
-            fields.retain(|_, value| !value.is_null() && *value != false);
-        }
-        super::set(spec, SLURM_NODES, fields.to_string());
-    }
-
     /// Whether the size of a node depends on that of its machine.
     pub fn fills_machines(&self) -> bool {
         self.is_exclusive || self.memory == MemoryRequest::All
@@ -393,7 +432,7 @@ pub fn set_nodes(spec: &mut JobSpec, nodes: &[PlacedNode]) {
             changes: (run[0].size != first.size).then_some(changes),
         }
     });
-    let is_parallel = nodes.len() > 1 || super::policy_text(spec, SLURM_NODES).is_some();
+    let is_parallel = nodes.len() > 1 || super::of(spec).node_sizing.is_some();
     spec.parallel = is_parallel.then(|| JobParallel {
         nodes: runs.collect(),
         wait_for_all: None,

@@ -2,7 +2,8 @@
 //!
 //! The script and the environment are private, so they are in the job's variables instead.
 
-use allotment_proto::allot::JobSpec;
+use allotment_proto::internal::allot::SlurmSettings;
+use allotment_proto::internal::allot::slurm_settings::Warning;
 use serde::{Deserialize, Serialize};
 
 use super::file_pattern::FileNameValues;
@@ -44,7 +45,7 @@ pub fn long_duration(seconds: u64) -> String {
     }
 }
 
-/// The settings that have no place in a `JobSpec`.
+/// A job's [`SlurmSettings`], as its nodes get them in JSON.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SlurmJob {
@@ -97,29 +98,36 @@ pub struct WarningSignal {
     pub is_for_script: bool,
 }
 
+/// Converts between two types that have the same fields.
+macro_rules! same_fields {
+    ($from:ty => $to:ty, $warning:ident) => {
+        same_fields! {
+            $from => $to, $warning; is_allocation requeues appends partition tasks_per_node
+            has_task_count ntasks_per_node cpus_per_task gpus_per_task mem_per_cpu input output error
+            script submit_host submit_dir labels
+        }
+    };
+    ($from:ty => $to:ty, $warning:ident; $($field:ident)*) => {
+        impl From<$from> for $to {
+            fn from(job: $from) -> Self {
+                let warning = job.warning.map(|it| $warning {
+                    signal: it.signal,
+                    seconds: it.seconds,
+                    is_for_script: it.is_for_script,
+                });
+                Self { warning, $($field: job.$field),* }
+            }
+        }
+    };
+}
+
+same_fields!(SlurmJob => SlurmSettings, Warning);
+same_fields!(SlurmSettings => SlurmJob, WarningSignal);
+
 impl SlurmJob {
-    /// Whether this is the description of such a job.
-    pub fn describes(spec: &JobSpec) -> bool {
-        super::policy_text(spec, super::SLURM_JOB).is_some()
-    }
-
-    /// The settings in a job's description.
-    pub fn of(spec: &JobSpec) -> Option<Self> {
-        Self::from_literal(super::policy_text(spec, super::SLURM_JOB)?)
-    }
-
-    /// The settings in the text of their policy.
+    /// The settings in the value of the job's attribute `SlurmJob`.
     pub fn from_literal(literal: &str) -> Option<Self> {
         serde_json::from_str(&serde_json::from_str::<String>(literal).ok()?).ok()
-    }
-
-    /// Stores the settings in a job's description.
-    pub fn store(&self, spec: &mut JobSpec) {
-        let mut fields = serde_json::json!(self);
-        if let Some(fields) = fields.as_object_mut() {
-            fields.retain(|_, value| !value.is_null() && *value != false);
-        }
-        super::set(spec, super::SLURM_JOB, fields.to_string());
     }
 
     /// The paths of the script's standard output and error.
@@ -251,7 +259,11 @@ impl NodeFailure {
 
     /// The name of the file that reports it, with the system's error number.
     pub fn file_name(self, errno: i32) -> String {
-        format!("{}{}_{errno}", crate::core::FAILURE_PREFIX, self.step())
+        format!(
+            "{}{}_{errno}",
+            crate::internal::core::FAILURE_PREFIX,
+            self.step()
+        )
     }
 
     pub(crate) fn from_step(step: &str) -> Self {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use tokio::sync::watch;
 
-use crate::core::submit_machine::SubmitMachine;
+use crate::internal::core::submit_machine::SubmitMachine;
 
 /// The most logs that one machine writes at once.
 const WRITES_MAX: usize = 16;

@@ -1,6 +1,6 @@
 //! Loads the persisted queue and checks its format version.
 
-use allotment_proto::allot::JobSpec;
+use allotment_proto::internal::allot::JobSpec;
 use allotment_types::FrameworkId;
 use redb::{ReadableDatabase as _, ReadableTable, TableError};
 
@@ -8,11 +8,11 @@ use super::{
     CLUSTERS, FAILURES, FRAMEWORK, HISTORY, JOBS, LIVE, META, NEXT_CLUSTER, NEXT_SEQUENCE, ORDER,
     QueueStore, QueueStoreError, READ, database_error, decode, key_of,
 };
-use crate::core::deferral::has_start_time;
-use crate::core::record::{
+use crate::internal::core::deferral::has_start_time;
+use crate::internal::core::record::{
     QueueRecord, StoredCluster, StoredEnd, StoredJob, StoredQueue, StoredRun,
 };
-use crate::{job_options, project};
+use crate::internal::{job_options, project};
 
 /// The latest format that this version supports.
 ///
@@ -102,7 +102,7 @@ fn format_of_cluster(cluster: &StoredCluster) -> u32 {
         FORMAT_START_TIMES
     } else if all
         .iter()
-        .any(|spec| crate::submit::spec::gpu_fraction(spec).is_some())
+        .any(|spec| crate::internal::submit::spec::gpu_fraction(spec).is_some())
     {
         FORMAT_GPU_FRACTIONS
     } else if !cluster.tables.is_empty() || all.iter().any(needs_tables_format) {

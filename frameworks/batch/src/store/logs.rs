@@ -5,10 +5,10 @@ use std::fs::{File, Metadata};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 
-use allotment_proto::allot::JobUser;
+use allotment_proto::internal::allot::JobUser;
 use rustix::fs::OFlags;
 
-use crate::core::submit_machine::SubmitMachine;
+use crate::internal::core::submit_machine::SubmitMachine;
 use crate::owner;
 
 /// The maximum number of open log files.
@@ -218,3 +218,5 @@ pub(super) fn restore_text(row: &OutboxText) -> std::io::Result<u64> {
     }
     file.sync_data().map(|()| end_from(end))
 }
+
+impl crate::old_form::OldForm for OutboxText {}

@@ -9,9 +9,9 @@ use redb::{ReadTransaction, ReadableDatabase as _, ReadableTable as _};
 use super::{
     CLUSTERS, HISTORY, HistoryReader, ORDER, QueueStoreError, READ, database_error, decode,
 };
-use crate::core::job::{JobCluster, JobKey};
-use crate::core::record::StoredEnd;
-use crate::core::summary::{ClusterSummaries, SummaryFilter};
+use crate::internal::core::job::{JobCluster, JobKey};
+use crate::internal::core::record::StoredEnd;
+use crate::internal::core::summary::{ClusterSummaries, SummaryFilter};
 use crate::summary::{ClusterSummary, JobReference};
 
 /// A cluster that is in the queue or the history, or one of its jobs.
@@ -143,11 +143,11 @@ impl HistoryReader {
         let mut summaries = Vec::new();
         for (id, mut ends) in ended.into_iter().filter(|(_, ends)| !ends.is_empty()) {
             let cluster = self.cluster(&txn, id)?;
-            if let Some(mut own) = filter.describe(id, &cluster).map(ClusterSummaries::new) {
+            if let Some(mut own) = filter.summary_of(id, &cluster).map(ClusterSummaries::new) {
                 ends.sort_unstable_by_key(|(proc, _)| *proc);
                 for (proc, end) in ends {
                     own.of(end.edits.as_ref())
-                        .add_ended(&cluster, proc, end, default_mib);
+                        .push_ended(&cluster, proc, end, default_mib);
                 }
                 summaries.extend(own.finish());
             }

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use allotment_proto::allot::ListHistoryRequest;
+use allotment_proto::internal::allot::ListHistoryRequest;
 use redb::{Database, ReadTransaction, ReadableDatabase as _};
 
 use super::{
     CLUSTERS, HISTORY, LEFT_IN_QUEUE, ORDER, QueueStoreError, READ, database_error, decode, key_of,
     pair,
 };
-use crate::core::job::{JobCluster, JobKey};
-use crate::core::record::{StoredCluster, StoredEnd};
-use crate::core::view;
+use crate::internal::core::job::{JobCluster, JobKey};
+use crate::internal::core::record::{StoredCluster, StoredEnd};
+use crate::internal::core::view;
 
 /// A job of the history, with its cluster.
 #[derive(Debug, Clone)]

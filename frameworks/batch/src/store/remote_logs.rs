@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use allotment_proto::allot::JobUser;
+use allotment_proto::internal::allot::JobUser;
 use redb::ReadableDatabase as _;
 
 use super::backlog::LogBatch;

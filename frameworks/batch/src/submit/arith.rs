@@ -187,10 +187,6 @@ fn combine(op: char, left: ArithNumber, right: ArithNumber) -> Option<ArithNumbe
     value.is_finite().then_some(ArithNumber::Real(value))
 }
 
-// Release 0.1.0 has this name.
-#[doc(hidden)]
-pub use self::ArithNumber as Number;
-
 #[cfg(test)]
 mod tests {
     use super::*;

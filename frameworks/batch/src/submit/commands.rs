@@ -423,10 +423,3 @@ pub fn is_harmless(name: &str, value: &str) -> bool {
                 )
         )
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{
-    PolicyCommand as Policy, SubmitCommand as Command, SubmitCommandSupport as Verdict,
-    classify as judge,
-};

@@ -1,4 +1,4 @@
-//! Turns the jobs of a large `queue` statement into a [job table](crate::table).
+//! Turns the jobs of a large `queue` statement into a [job table](crate::internal::table).
 //!
 //! Building a job takes tens of microseconds, so most jobs are never built here. The values that
 //! differ between jobs are split into words and punctuation. Jobs with the same punctuation parse
@@ -13,14 +13,14 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use allotment_proto::allot::{JobSpec, JobTable};
+use allotment_proto::internal::allot::{JobSpec, JobTable};
 use prost::Message as _;
 
 use super::job::JobSpecBuilder;
 use super::macros::{MacroColumn, Macros};
 use super::queue::{QueuePlan, has_byte};
 use super::{SubmitFileError, spec};
-use crate::table::{self, MARKS_MAX, ROW_MAX, ROWS_MAX};
+use crate::internal::table::{self, MARKS_MAX, ROW_MAX, ROWS_MAX};
 use shape::{Affixes, RowShape};
 
 /// The maximum number of bytes of words in a row, which also holds the index of its pattern.

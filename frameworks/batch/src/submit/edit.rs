@@ -1,7 +1,7 @@
 //! Changes to submitted jobs: `NAME=VALUE` with the names of submit files, and ClassAd attributes.
 
 use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
-use allotment_proto::allot::{JobSpec, JobVariable, JobVariables, StringList};
+use allotment_proto::internal::allot::{JobSpec, JobVariable, JobVariables, StringList};
 
 use super::commands::{self, POLICIES, SubmitCommand, SubmitCommandSupport};
 use super::error::JobEditError;

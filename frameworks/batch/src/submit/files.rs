@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use allotment_proto::allot::JobSpec;
+use allotment_proto::internal::allot::JobSpec;
 
 use super::error::SubmitPathError;
 use super::spec::NODE_PLACEHOLDER;
 use super::submit_host::{SubmitEnvironment, SubmitPathKind};
 use super::values::unquoted;
-use crate::core::output_transfer::is_inside_sandbox;
-use crate::table::{MARK, fill};
+use crate::internal::core::output_transfer::is_inside_sandbox;
+use crate::internal::table::{MARK, fill};
 
 /// The number of bytes that are read from a program: enough for its first line.
 const HEAD_BYTES: usize = 256;

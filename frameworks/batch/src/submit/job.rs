@@ -14,7 +14,9 @@ use std::convert::Infallible;
 use std::fmt::Display;
 use std::path::Path;
 
-use allotment_proto::allot::{FileTransfer, JobSpec, JobVariable, JobVariables, StringList};
+use allotment_proto::internal::allot::{
+    FileTransfer, JobSpec, JobVariable, JobVariables, StringList,
+};
 
 use super::SubmitFileError;
 use super::arith;
@@ -28,9 +30,9 @@ use super::values::{
     OutputTransferTiming, boolean, expression, file_transfer, integer, list, transfer_timing,
     unquoted,
 };
-use crate::core::chirp::WANT_IO_PROXY;
-use crate::core::job::ALLOW_REVOCABLE;
-use crate::core::output_transfer::is_inside_sandbox;
+use crate::internal::core::chirp::WANT_IO_PROXY;
+use crate::internal::core::job::ALLOW_REVOCABLE;
+use crate::internal::core::output_transfer::is_inside_sandbox;
 
 /// Builds the jobs of one `queue` statement.
 pub(crate) struct JobSpecBuilder<'a> {
@@ -220,7 +222,8 @@ impl<'a> JobSpecBuilder<'a> {
         });
         for (name, value) in &attributes {
             // HTCondor's old syntax keeps backslashes, and machine macros are expanded later.
-            let value = crate::table::fill(value, &["0"; crate::table::MARKS_MAX]);
+            let value =
+                crate::internal::table::fill(value, &["0"; crate::internal::table::MARKS_MAX]);
             if !value.contains(['\\', '$'])
                 && let Err(problem) = expression(&value, &[])
             {
@@ -230,7 +233,7 @@ impl<'a> JobSpecBuilder<'a> {
             }
         }
         if parts != JobSpec::default() {
-            spec = crate::core::edits::apply_changes(&spec, &parts);
+            spec = crate::internal::core::edits::apply_changes(&spec, &parts);
         }
         self.read_java(reader, &mut spec);
         spec.runtime_seconds = RUNTIME_ATTRIBUTES.iter().find_map(|name| {
@@ -286,7 +289,7 @@ impl<'a> JobSpecBuilder<'a> {
                 add_requirement(&mut spec, "SharesFiles");
             }
         }
-        spec.set_file_transfer(crate::core::job::file_transfer(&spec));
+        spec.set_file_transfer(crate::internal::core::job::file_transfer(&spec));
         spec.machine_macros = reader.macros.take_machine_macros().then_some(true);
         self.read_transfers(reader, &mut spec);
         self.place_image(reader, &mut spec);
@@ -381,7 +384,7 @@ impl<'a> JobSpecBuilder<'a> {
                 if let Err(problem) = self.files.check_program(&path_text(&path)) {
                     reader.refuse(SubmitCommand::Executable, &problem);
                 } else if spec.file_transfer.is_none_or(|mode| mode == if_needed)
-                    && spec.universe != Some(crate::core::java::UNIVERSE)
+                    && spec.universe != Some(crate::internal::core::java::UNIVERSE)
                     && !self.environment.is_executable(&path)
                 {
                     // The file is not executable in place, but a transferred copy is.

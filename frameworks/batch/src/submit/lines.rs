@@ -358,9 +358,3 @@ impl<'a> SubmitLines<'a> {
         }
     }
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{
-    ConditionalKeyword as Branch, SubmitStatement as Statement, parse_statements as read,
-};

@@ -21,7 +21,7 @@ use super::arith;
 use super::commands::{self, SubmitCommandSupport};
 use super::lines::{Assign, is_name, shorten};
 use super::submit_host::SubmitEnvironment;
-use crate::core::job::ALLOW_REVOCABLE;
+use crate::internal::core::job::ALLOW_REVOCABLE;
 
 pub(super) use columns::MacroColumn;
 

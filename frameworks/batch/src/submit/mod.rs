@@ -8,7 +8,7 @@
 //! - [`commands`]: which commands are supported, rejected or without effect.
 //! - [`job`]: one job's [`JobSpec`] from the expanded commands; `files`: the files it names;
 //!   [`values`]: value parsing.
-//! - `compact`: the jobs of a large `queue` statement as a [table](crate::table).
+//! - `compact`: the jobs of a large `queue` statement as a [table](crate::internal::table).
 //! - [`edit`]: changes to submitted jobs.
 //! - [`error`]: the errors of an invalid value, file or edit.
 //! - [`submit_host`]: a submit file's environment: variables, files and the date.
@@ -33,7 +33,7 @@ pub mod spec;
 pub mod submit_host;
 pub mod values;
 
-use allotment_proto::allot::{ClusterSubmission, JobSpec, ProcRun};
+use allotment_proto::internal::allot::{ClusterSubmission, JobSpec, ProcRun};
 use branches::Branches;
 use job::JobSpecBuilder;
 use lines::{Include, SubmitStatement};
@@ -47,7 +47,7 @@ pub const JOBS_MAX: usize = 1_000_000;
 /// The longest submit file, in bytes.
 pub const TEXT_MAX: usize = 16 * 1024 * 1024;
 /// The longest item list, in bytes.
-pub const LIST_MAX: usize = crate::table::ROWS_MAX;
+pub const LIST_MAX: usize = crate::internal::table::ROWS_MAX;
 /// The maximum size of the job descriptions in one submission in bytes, excluding the rows of
 /// tables.
 const DESCRIPTION_MAX: usize = allotment_proto::MESSAGE_LEN_MAX;
@@ -60,7 +60,7 @@ const COMPACT_JOBS_MIN: usize = 1000;
 pub enum SubmissionForm {
     /// Each job is described by its changes to the template.
     Changes,
-    /// In [tables](crate::table), where possible.
+    /// In [tables](crate::internal::table), where possible.
     Tables,
     /// As copies of the first one. That is enough to count jobs and clusters and to find most
     /// errors, but must not be submitted.
@@ -516,10 +516,3 @@ fn push_jobs(
     cluster.procs.push(proc_range);
     bytes
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{
-    LocalSubmitEnvironment as Machine, SubmissionForm as Form, SubmitEnvironment as World,
-    SubmitFileError as SubmitError, submit_host as world,
-};

@@ -599,10 +599,6 @@ fn match_element(pattern: &[char], p: usize, c: Option<char>) -> Option<(bool, u
     }
 }
 
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{QueueItems as Items, QueuePlan as Plan, parse_statement as plan};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,8 +1,18 @@
 //! Job descriptions as a template plus per-job changes.
 
-use allotment_proto::allot::{JobSpec, JobVariable};
+use allotment_proto::internal::allot::{JobSpec, JobVariable};
 use allotment_types::Fixed;
 use allotment_types::gpus::is_fraction;
+
+/// The number in `reset` of `policies` and `options`, which change as one field.
+const POLICIES_AND_OPTIONS: u32 = 28;
+
+/// Whether these changes replace the policies and the options of their template.
+pub(crate) fn replaces_options(changes: &JobSpec) -> bool {
+    changes.policies.is_some()
+        || changes.options.is_some()
+        || changes.reset.contains(&POLICIES_AND_OPTIONS)
+}
 
 macro_rules! fields {
     ($($number:literal $field:ident),* $(,)?) => {
@@ -18,6 +28,12 @@ macro_rules! fields {
                 }
                 changes.$field = spec.$field;
             })*
+            if (&template.policies, &template.options) != (&spec.policies, &spec.options) {
+                (changes.policies, changes.options) = (spec.policies, spec.options);
+                if !replaces_options(&changes) {
+                    changes.reset.push(POLICIES_AND_OPTIONS);
+                }
+            }
             Some(changes)
         }
 
@@ -29,6 +45,10 @@ macro_rules! fields {
             } else if changes.reset.contains(&$number) {
                 spec.$field = None;
             })*
+            if replaces_options(changes) {
+                spec.policies.clone_from(&changes.policies);
+                spec.options.clone_from(&changes.options);
+            }
             spec
         }
     };
@@ -62,7 +82,6 @@ fields! {
     25 container,
     26 requirements,
     27 rank,
-    28 policies,
     29 output_remaps,
     30 gpus,
     31 limits,
@@ -179,12 +198,6 @@ fn substitute_number(spec: &mut JobSpec, mark: &str, number: u32) {
         *text = text.replace(mark, &number.to_string());
     }
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{
-    NODE_PLACEHOLDER as NODE, PROC_PLACEHOLDER as PROC, is_late_materialized as is_late,
-};
 
 #[cfg(test)]
 mod tests {

@@ -137,7 +137,7 @@ impl SubmitEnvironment for LocalSubmitEnvironment {
         // A job that submits other jobs, as a DAG does, must not pass on the variables of its own
         // run.
         if merged.contains_key("_CONDOR_SCRATCH_DIR") {
-            merged.retain(|name, _| !crate::core::is_run_variable(name));
+            merged.retain(|name, _| !crate::internal::core::is_run_variable(name));
         }
         merged.extend(self.extra_variables.clone());
         merged.into_iter().collect()
@@ -238,9 +238,3 @@ impl SubmitEnvironment for LocalSubmitEnvironment {
         (high ^ low).checked_rem(bound).unwrap_or(0)
     }
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{
-    LocalSubmitEnvironment as Machine, SubmitEnvironment as World, SubmitPathKind as Kind,
-};

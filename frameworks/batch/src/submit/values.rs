@@ -1,7 +1,7 @@
 //! Parses the values of commands: booleans, sizes and mode names.
 
 use allotment_classads::AdExpression;
-use allotment_proto::allot::FileTransfer;
+use allotment_proto::internal::allot::FileTransfer;
 use allotment_types::Fixed;
 use allotment_types::gpus::is_fraction;
 use allotment_types::resources::SizeSyntax;
@@ -188,7 +188,3 @@ pub fn memory_mib(value: &str) -> Result<u64, SubmitValueError> {
 pub(super) fn disk_kib(value: &str) -> Result<u64, SubmitValueError> {
     size(value, 1, 0.0)
 }
-
-// Release 0.1.0 has this name.
-#[doc(hidden)]
-pub use self::positive_amount as whole;

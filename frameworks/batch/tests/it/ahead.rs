@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_batch::core::framework::QueueRequest;
-use allotment_batch::core::job::JobKey;
-use allotment_batch::core::{
+use allotment_batch::internal::core::framework::QueueRequest;
+use allotment_batch::internal::core::job::JobKey;
+use allotment_batch::internal::core::{
     JobAction, QueueCore, QueueCounters, QueueEffect, QueueInput, QueueRecord, QueueSettings,
     StoredQueue,
 };
 use allotment_framework_sdk::{Call, Config, Event};
-use allotment_proto::allot::{JobContainer, JobSelection, JobSpec};
+use allotment_proto::internal::allot::{JobContainer, JobSelection, JobSpec};
 use allotment_test_cluster::{
     Behavior, CompetingLoad, Fold, FrameworkHandle, LaunchedTask, TestAgentSpec, TestCluster,
     TestEdge, TestEdgeContext, seeds,

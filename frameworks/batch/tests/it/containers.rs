@@ -4,11 +4,11 @@
 use crate::common::{
     ClusterQueue, QueueDriver, TestQueue, expand_as, key, submit_directory, update,
 };
-use allotment_batch::core::{JobAction, QueueInput, QueueReply};
-use allotment_batch::submit::{Submission, SubmitFileError};
+use allotment_batch::internal::core::{JobAction, QueueInput, QueueReply};
+use allotment_batch::internal::submit::{Submission, SubmitFileError};
 use allotment_framework_sdk::api::{ContainerInfo, Reason, TaskState};
 use allotment_framework_sdk::{Command, LaunchStep, Task, Update};
-use allotment_proto::allot::{ClusterSubmission, JobSpec, SubmitJobsRequest};
+use allotment_proto::internal::allot::{ClusterSubmission, JobSpec, SubmitJobsRequest};
 use allotment_proto::mesos;
 use allotment_proto::mesos::container_info::docker_info::Network;
 use allotment_test_cluster::ContainerEvent;
@@ -341,9 +341,9 @@ fn the_queue_rejects_invalid_container_descriptions() {
         ("debian", 0, "/data", "use 1 to 65535"),
         ("debian", 80, "/../etc", "without `..`"),
     ] {
-        let container = allotment_proto::allot::JobContainer {
+        let container = allotment_proto::internal::allot::JobContainer {
             image: image.to_owned(),
-            services: vec![allotment_proto::allot::JobService {
+            services: vec![allotment_proto::internal::allot::JobService {
                 name: "web".to_owned(),
                 container_port: port,
             }],

@@ -11,13 +11,13 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use allotment_batch::core::{
+use allotment_batch::internal::core::{
     QueueCore, QueueEffect, QueueInput, QueueRecord, QueueSettings, StoredQueue,
 };
-use allotment_batch::store::QueueStore;
+use allotment_batch::internal::store::QueueStore;
 use allotment_framework_sdk::store::limits::{Cause, LimitError};
 use allotment_framework_sdk::{Call, Config, Extras};
-use allotment_proto::allot::JobSpec;
+use allotment_proto::internal::allot::JobSpec;
 use allotment_test_cluster::{
     Behavior, ContainerEvent, TestAgentSpec, TestCluster, TestEdge, TestEdgeContext, TestStorage,
 };

@@ -8,8 +8,8 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use allotment_batch::core::event_log::{JobLogEvent, write};
-use allotment_batch::core::job::{JobKey, RunExit};
+use allotment_batch::internal::core::event_log::{JobLogEvent, write};
+use allotment_batch::internal::core::job::{JobKey, RunExit};
 use allotment_types::Timestamp;
 
 const READER: &str = "htcondor==24.0.24";

@@ -1,10 +1,10 @@
 //! Arrays and dependencies in the queue's core, across restarts.
 
-use allotment_batch::core::{JobAction, QueueInput};
-use allotment_batch::job_options::array::ArrayRequest;
-use allotment_batch::job_options::{self, DEPENDENCIES, REMOVE_IF_UNSATISFIABLE};
+use allotment_batch::internal::core::{JobAction, QueueInput};
+use allotment_batch::internal::job_options;
+use allotment_batch::internal::job_options::array::ArrayRequest;
 use allotment_framework_sdk::Task;
-use allotment_proto::allot::{FileTransfer, JobSpec};
+use allotment_proto::internal::allot::{FileTransfer, JobSpec};
 
 use crate::common::{ClusterQueue, cluster, settings, spec};
 
@@ -14,7 +14,7 @@ fn after(dependencies: &str) -> JobSpec {
     let mut job = spec();
     job.set_file_transfer(FileTransfer::No);
     if !dependencies.is_empty() {
-        job_options::set(&mut job, DEPENDENCIES, dependencies);
+        job_options::of_mut(&mut job).dependencies = Some(dependencies.to_owned());
     }
     job
 }
@@ -22,7 +22,7 @@ fn after(dependencies: &str) -> JobSpec {
 fn submit_array(queue: &mut ClusterQueue, template: JobSpec, indices: &str) {
     let mut request = cluster(template, 1);
     let array: ArrayRequest = indices.parse().unwrap();
-    array.apply(&mut request.clusters[0]);
+    job_options::array::apply(&array, &mut request.clusters[0]);
     queue.step(QueueInput::Submit { ticket: 0, request });
 }
 
@@ -56,7 +56,7 @@ fn a_failure_decides_dependencies_after_a_restart() {
         queue.submit(after(dependency), 1);
     }
     let mut removable = after("afterok:1");
-    job_options::set(&mut removable, REMOVE_IF_UNSATISFIABLE, true);
+    job_options::of_mut(&mut removable).remove_if_unsatisfiable = Some(true);
     queue.submit(removable, 1);
     let tasks = starts(&mut queue, &[(1, 0), (1, 1)]);
     queue.exit(&tasks[0].id, 1);

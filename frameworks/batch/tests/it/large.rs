@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use allotment_batch::core::{QueueInput, QueueSettings, StoredQueue};
+use allotment_batch::internal::core::{QueueInput, QueueSettings, StoredQueue};
 use allotment_framework_sdk::api::TaskState;
 use allotment_framework_sdk::{Call, Task};
 

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use allotment_batch::core::QueueInput;
-use allotment_batch::core::summary::SummaryFilter;
-use allotment_batch::job_options::nodes::{
+use allotment_batch::internal::core::QueueInput;
+use allotment_batch::internal::core::summary::SummaryFilter;
+use allotment_batch::internal::job_options::nodes::{
     MemoryRequest, NodeAmounts, NodeMachine, NodeRequest, set_nodes,
 };
-use allotment_batch::job_options::slurm::SlurmJob;
-use allotment_proto::allot::{FileTransfer, JobSpec};
+use allotment_batch::internal::job_options::slurm::SlurmJob;
+use allotment_proto::internal::allot::{FileTransfer, JobSpec};
 use allotment_test_cluster::{Behavior, CompetingLoad, TestAgentSpec};
 
 use crate::common::{ClusterQueue, settings, spec};
@@ -33,8 +33,9 @@ fn job(change: impl FnOnce(&mut NodeRequest)) -> JobSpec {
     (request.nodes, request.memory) = ((1, 1), MemoryRequest::PerNode(100));
     change(&mut request);
     job.set_file_transfer(FileTransfer::No);
-    SlurmJob::default().store(&mut job);
-    request.store(&mut job);
+    let options = allotment_batch::internal::job_options::of_mut(&mut job);
+    options.slurm = Some(SlurmJob::default().into());
+    options.node_sizing = Some(request.clone().into());
     let sizes = SIZES.map(|cpus| NodeAmounts::new(cpus, 8192, 0));
     set_nodes(
         &mut job,

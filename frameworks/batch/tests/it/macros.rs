@@ -1,8 +1,8 @@
 //! Macro expansion and item lists. The expected values are those of HTCondor 23.9, except for
 //! carriage returns, which it does not accept as line ends.
 
-use allotment_batch::submit::{self, LocalSubmitEnvironment};
-use allotment_proto::allot::JobSpec;
+use allotment_batch::internal::submit::{self, LocalSubmitEnvironment};
+use allotment_proto::internal::allot::JobSpec;
 
 const DEFINITIONS: &str = "executable = /bin/true\nv = val\nn = 7\nr = 2.5\np = /a/b/c.tar.gz\n\
                            l = a, b c,d\ne =\nbig = max({1, $(n)})\n";

@@ -4,7 +4,10 @@
 
 mod ahead;
 mod common;
+#[allow(deprecated, reason = "it tests the released API")]
 mod compat;
+#[allow(deprecated, reason = "it tests the released API")]
+mod compat_9139f939;
 mod containers;
 mod crash;
 mod event_log;

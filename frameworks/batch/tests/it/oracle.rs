@@ -5,9 +5,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use allotment_batch::submit::submit_host::SubmitPathKind;
-use allotment_batch::submit::{self, LocalSubmitEnvironment, SubmitEnvironment, spec};
-use allotment_proto::allot::{JobContainer, JobSpec, StringList};
+use allotment_batch::internal::submit::submit_host::SubmitPathKind;
+use allotment_batch::internal::submit::{self, LocalSubmitEnvironment, SubmitEnvironment, spec};
+use allotment_proto::internal::allot::{JobContainer, JobSpec, StringList};
 use serde_json::{Value, json};
 
 /// Uses the real files, and the variables with which the expectations were recorded.

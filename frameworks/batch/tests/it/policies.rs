@@ -11,10 +11,10 @@ use std::time::Duration;
 use crate::common::{
     ClusterQueue, QueueDriver, TestQueue, exited, expand_as, key, submit_directory, update,
 };
-use allotment_batch::core::{JobAction, QueueInput, QueueReply};
+use allotment_batch::internal::core::{JobAction, QueueInput, QueueReply};
 use allotment_framework_sdk::Update;
 use allotment_framework_sdk::api::{Reason, TaskState};
-use allotment_proto::allot::{JobSelection, JobSpec, TaskExit};
+use allotment_proto::internal::allot::{JobSelection, JobSpec, TaskExit};
 use allotment_types::{Attribute, AttributeValue, Fixed};
 
 /// Submits the jobs of a submit file with these lines.
@@ -32,7 +32,7 @@ fn submit_as(queue: &mut TestQueue<impl QueueDriver>, owner: &str, lines: &str) 
     }
     queue.step(QueueInput::Submit {
         ticket: 0,
-        request: allotment_proto::allot::SubmitJobsRequest { clusters },
+        request: allotment_proto::internal::allot::SubmitJobsRequest { clusters },
     });
     queue.answers()
 }
@@ -266,7 +266,7 @@ fn jobs_do_not_take_the_cores_of_free_gpus() {
 #[test]
 fn shortest_first_lets_short_jobs_overtake_for_a_bounded_time() {
     let first_after = |hours: u64, order| {
-        let settings = allotment_batch::core::QueueSettings {
+        let settings = allotment_batch::internal::core::QueueSettings {
             order,
             ..crate::common::settings()
         };
@@ -276,7 +276,7 @@ fn shortest_first_lets_short_jobs_overtake_for_a_bounded_time() {
         submitted(&mut queue, "+MaxRuntime = 60\nqueue");
         queue.offer("cpus:1;mem:9999").remove(0).id.as_str()[..1].to_owned()
     };
-    use allotment_batch::core::JobOrder::{Arrival, ShortestFirst};
+    use allotment_batch::internal::core::JobOrder::{Arrival, ShortestFirst};
     assert_eq!(
         [
             first_after(1, Arrival),
@@ -295,7 +295,7 @@ fn only_the_fair_share_orders_put_a_busy_account_last() {
         ("arrival", "2"),
         ("shortest-first", "3"),
     ] {
-        let settings = allotment_batch::core::QueueSettings {
+        let settings = allotment_batch::internal::core::QueueSettings {
             order: order.parse().unwrap(),
             ..crate::common::settings()
         };
@@ -355,15 +355,16 @@ fn output_remaps_are_applied() {
         ..exited(&task.id, 0)
     });
     let wanted = queue.transfers().remove(0).wanted.unwrap();
-    let mut files =
-        ["result.txt", "logs/a", "logs2"].map(|name| allotment_batch::core::TransferFile {
+    let mut files = ["result.txt", "logs/a", "logs2"].map(|name| {
+        allotment_batch::internal::core::TransferFile {
             name: name.to_owned(),
             size: None,
             to: format!("{}/{name}", submit_directory()),
             append: false,
             standard: false,
             mode: None,
-        });
+        }
+    });
     wanted.remap(&mut files);
     assert_eq!(
         files.map(|file| file.to),
@@ -380,8 +381,8 @@ fn a_run_can_be_ended_and_an_attribute_set() {
     queue.act(JobAction::Vacate, &[1]);
     assert_eq!(queue.state(1, 0), "idle");
     let changes = JobSpec {
-        attributes: Some(allotment_proto::allot::JobVariables {
-            items: vec![allotment_proto::allot::JobVariable {
+        attributes: Some(allotment_proto::internal::allot::JobVariables {
+            items: vec![allotment_proto::internal::allot::JobVariable {
                 name: "stage".to_owned(),
                 value: "2".to_owned(),
             }],
@@ -439,12 +440,12 @@ fn fair_share_respects_usage_factors_and_quotas() {
         queue.step(QueueInput::SetAccount { ticket: 5, request });
         queue.answers().remove(0)
     };
-    let account = |name: &str| allotment_proto::allot::SetAccountRequest {
+    let account = |name: &str| allotment_proto::internal::allot::SetAccountRequest {
         name: name.to_owned(),
         ..Default::default()
     };
     let mut queue = ClusterQueue::start();
-    let double = allotment_proto::allot::SetAccountRequest {
+    let double = allotment_proto::internal::allot::SetAccountRequest {
         factor: Some(3000.0),
         ..account("bob")
     };
@@ -458,7 +459,7 @@ fn fair_share_respects_usage_factors_and_quotas() {
     let found = cores(&queue);
     assert!(found.contains(&("alice".to_owned(), 15.0)), "{found:?}");
 
-    let quota = |surplus| allotment_proto::allot::SetAccountRequest {
+    let quota = |surplus| allotment_proto::internal::allot::SetAccountRequest {
         quota: Some(4.0),
         surplus: Some(surplus),
         ..account("physics")
@@ -497,7 +498,7 @@ fn custom_resources_are_requested_and_max_idle_delays_materialization() {
         tasks[0].resources,
         "cpus:1;mem:20;widgets:2".parse().unwrap()
     );
-    let request = allotment_proto::allot::ListJobsRequest {
+    let request = allotment_proto::internal::allot::ListJobsRequest {
         materialized: Some(true),
         ..Default::default()
     };

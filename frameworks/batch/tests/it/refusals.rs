@@ -1,6 +1,6 @@
 //! Errors in submit files, and robustness of the parser against arbitrary text.
 
-use allotment_batch::submit::{self, Submission, SubmitFileError};
+use allotment_batch::internal::submit::{self, Submission, SubmitFileError};
 use proptest::prelude::*;
 
 use crate::common::{expand_as, submit_directory};
@@ -188,7 +188,10 @@ fn scripts_that_the_kernel_cannot_start_are_refused() {
     std::fs::write(&script, "#!/bin/sh\necho hi\n").unwrap();
     let submission = expand(&text).unwrap();
     let mode = submission.clusters[0].template.file_transfer;
-    assert_eq!(mode, Some(allotment_proto::allot::FileTransfer::Yes.into()));
+    assert_eq!(
+        mode,
+        Some(allotment_proto::internal::allot::FileTransfer::Yes.into())
+    );
 }
 
 #[test]

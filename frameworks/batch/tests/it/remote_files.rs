@@ -3,17 +3,17 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use allotment_batch::core::handover::HandoverCandidate;
-use allotment_batch::core::remote_files::FileLocation;
-use allotment_batch::core::submit_machine::SubmitMachine;
-use allotment_batch::core::{
+use allotment_batch::internal::core::handover::HandoverCandidate;
+use allotment_batch::internal::core::remote_files::FileLocation;
+use allotment_batch::internal::core::submit_machine::SubmitMachine;
+use allotment_batch::internal::core::{
     JobAction, OutputRoute, QueueEffect, QueueInput, QueueRecord, StoredQueue,
 };
+use allotment_batch::internal::store::QueueStore;
 use allotment_batch::local_files::LocalFiles;
-use allotment_batch::store::QueueStore;
 use allotment_framework_sdk::api::{Reason, TaskState};
 use allotment_framework_sdk::{Call, LaunchStep, Update};
-use allotment_proto::allot::{FileTransfer, JobParallel, JobSelection, JobSpec, ProcRun};
+use allotment_proto::internal::allot::{FileTransfer, JobParallel, JobSelection, JobSpec, ProcRun};
 use allotment_types::Timestamp;
 
 use crate::common::{TestQueue, cluster, exited, framework, key, settings, spec, update};

@@ -4,14 +4,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::common::{ClusterQueue, TestQueue, exited, files, framework, key, lost, spec, update};
-use allotment_batch::core::output_transfer::OutputSelection;
-use allotment_batch::core::{
+use allotment_batch::internal::core::output_transfer::OutputSelection;
+use allotment_batch::internal::core::{
     JobAction, OutputTransferError, QueueEffect, QueueInput, QueueRecord, QueueRejection,
     QueueReply,
 };
 use allotment_framework_sdk::api::{Reason, TaskState};
 use allotment_framework_sdk::{Call, Command, Offer, Update};
-use allotment_proto::allot::{
+use allotment_proto::internal::allot::{
     JobId, JobSelection, JobSpec, JobVariable, JobVariables, StringList, TaskExit,
 };
 use allotment_types::{Attribute, AttributeValue, Timestamp};

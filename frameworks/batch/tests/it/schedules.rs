@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use allotment_batch::core::schedules::{
+use allotment_batch::internal::core::schedules::{
     ScheduleChange, ScheduleRejection, ScheduleRequest, StoredSchedule,
 };
-use allotment_batch::core::{QueueInput, QueueRejection, QueueReply};
+use allotment_batch::internal::core::{QueueInput, QueueRejection, QueueReply};
 
 use crate::common::{TestQueue, cluster, exited, settings, spec};
 

@@ -6,9 +6,9 @@ use std::io::Read as _;
 use std::path::Path;
 
 use crate::common::{framework, key, settings};
-use allotment_batch::core::{JobAction, QueueCore, QueueInput, QueueRecord};
-use allotment_batch::store::QueueStore;
-use allotment_proto::allot::{JobContainer, JobSelection, JobSpec};
+use allotment_batch::internal::core::{JobAction, QueueCore, QueueInput, QueueRecord};
+use allotment_batch::internal::store::QueueStore;
+use allotment_proto::internal::allot::{JobContainer, JobSelection, JobSpec};
 use allotment_types::Timestamp;
 use redb::ReadableDatabase as _;
 
@@ -126,7 +126,7 @@ fn a_fraction_of_a_gpu_raises_the_format_version_and_survives_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let (mut queue, mut spec) = (crate::common::TestQueue::new(), crate::common::spec());
     let half = allotment_types::Fixed::from_thousandths(500);
-    allotment_batch::submit::spec::set_gpus(&mut spec, half);
+    allotment_batch::internal::submit::spec::set_gpus(&mut spec, half);
     queue
         .submit(spec, 1)
         .restart(directory.path(), crate::common::settings());
@@ -226,7 +226,7 @@ fn a_recreated_log_gets_the_next_events() {
 
 #[test]
 fn a_job_that_is_left_in_the_queue_outlasts_the_history() {
-    use allotment_batch::core::{job::JobKey, record::StoredEnd};
+    use allotment_batch::internal::core::{job::JobKey, record::StoredEnd};
     let directory = tempfile::tempdir().unwrap();
     let (mut store, _) = QueueStore::open(directory.path(), 1).unwrap();
     let key = |cluster| JobKey { cluster, proc: 0 };

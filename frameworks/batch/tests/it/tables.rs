@@ -3,12 +3,12 @@
 use std::fs;
 use std::path::Path;
 
-use allotment_batch::core::record::{StoredChanges, StoredCluster};
-use allotment_batch::submit::{
+use allotment_batch::internal::core::record::{StoredChanges, StoredCluster};
+use allotment_batch::internal::submit::{
     LocalSubmitEnvironment, Submission, SubmissionForm, SubmitFileError, expand_as,
 };
-use allotment_batch::table::IndexedJobTable;
-use allotment_proto::allot::{JobSpec, JobTable};
+use allotment_batch::internal::table::IndexedJobTable;
+use allotment_proto::internal::allot::{JobSpec, JobTable};
 use allotment_types::Random;
 
 const ROWS: usize = 1000;

@@ -5,13 +5,15 @@ use std::time::Duration;
 use crate::common::{
     ClusterQueue, TestQueue, exited, files, framework, key, settings, spec, update,
 };
-use allotment_batch::core::{
+use allotment_batch::internal::core::{
     JobAction, OutputTransferError, QueueCore, QueueEffect, QueueInput, QueueRecord, QueueReply,
     StoredQueue,
 };
 use allotment_framework_sdk::api::{InverseOffer, Reason, TaskState, Unavailability};
 use allotment_framework_sdk::{Call, Update};
-use allotment_proto::allot::{JobSelection, JobSpec, JobVariable, JobVariables, StringList};
+use allotment_proto::internal::allot::{
+    JobSelection, JobSpec, JobVariable, JobVariables, StringList,
+};
 use allotment_types::{TaskId, Timestamp};
 
 fn failed(task: &TaskId, state: TaskState, reason: Reason, message: &str) -> Update {

@@ -11,7 +11,7 @@ use allotment_test_cluster::{
 };
 
 use self::site::FunctionsTestCluster;
-use crate::core::FunctionAction;
+use crate::internal::core::FunctionAction;
 use crate::trigger::Trigger;
 
 const fn secs(seconds: u64) -> Duration {

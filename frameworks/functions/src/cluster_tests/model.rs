@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use allotment_framework_sdk::runtime::RequestId;
 use allotment_framework_sdk::{Config, TaskId, Timestamp};
-use allotment_functions::core::{
+use allotment_functions::internal::core::{
     FunctionAction, FunctionChange, FunctionsCore, FunctionsEffect, FunctionsNotice,
     FunctionsRequest, FunctionsSettings, LinkPeer, StoredFunction, WorkerPathSigner, function_of,
 };
-use allotment_functions::definition::{Code, Definition};
+use allotment_functions::internal::definition::{Code, Definition};
 use allotment_functions::link::{CallItem, CallOutcome, LinkFrame};
 use allotment_functions::runtimes::Runtimes;
 use allotment_test_cluster::{

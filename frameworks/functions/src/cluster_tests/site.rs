@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::model::{FunctionsModel, IDLE_TIMEOUT, Workers};
 use super::secs;
-use crate::definition::Definition;
+use crate::internal::definition::Definition;
 
 /// How often workers connect and report.
 const POLL: Duration = Duration::from_millis(100);

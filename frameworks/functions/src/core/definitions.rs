@@ -10,10 +10,8 @@ use http::StatusCode;
 
 use super::function::{FunctionState, StoredFunction};
 use super::{FunctionsCore, FunctionsEffect, WatchedListing};
-use crate::definition::{
-    Definition, OPTIONS_TAG, STACK_TAG, WorkerOptions, arn, qualified_name, short_name,
-};
 use crate::gateway::RouteMatch;
+use crate::internal::definition::{Definition, STACK_TAG, arn, qualified_name, short_name};
 use crate::trigger::{Http, Trigger};
 
 const FUNCTIONS_PER_ROLE_MAX: usize = 1000;
@@ -74,9 +72,8 @@ fn has_same_workers(a: &StoredFunction, b: &StoredFunction) -> bool {
     !b.is_image()
         && a.host_user == b.host_user
         && old.environment == new.environment
-        && [STACK_TAG, OPTIONS_TAG]
-            .iter()
-            .all(|tag| old.tags.get(*tag) == new.tags.get(*tag))
+        && old.worker_options == new.worker_options
+        && old.tags.get(STACK_TAG) == new.tags.get(STACK_TAG)
         && (program(old), limits(old)) == (program(new), limits(new))
 }
 
@@ -247,9 +244,7 @@ impl FunctionsCore {
         }
         if let Some((function, shared)) = self.touch(name) {
             let previous = std::mem::replace(&mut function.stored, Arc::clone(&stored));
-            // An earlier version has accepted any text in this tag.
-            function.options = WorkerOptions::of(&stored.definition).unwrap_or_default();
-            function.filter = AgentFilter::new(&function.options.constraints)?;
+            function.filter = AgentFilter::new(&function.options().constraints)?;
             if !has_same_workers(&previous, &stored) {
                 function.replace_workers();
             }

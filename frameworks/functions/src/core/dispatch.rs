@@ -10,7 +10,7 @@ use http::StatusCode;
 use super::function::FunctionState;
 use super::workers::WorkerPhase;
 use super::{FunctionsEffect, FunctionsSharedState, LinkPeer};
-use crate::definition::PAYLOAD_LEN_MAX;
+use crate::internal::definition::PAYLOAD_LEN_MAX;
 use crate::link::{BATCH_LEN, CallItem, CallOutcome, LinkFrame, MapFunctionStatus};
 use crate::map::{WINDOW_LEN, WINDOW_MAX};
 

@@ -12,7 +12,7 @@ use prost::Message as _;
 use super::dispatch::{CallOrigin, DispatchedCall};
 use super::function::FunctionState;
 use super::{FunctionsCore, FunctionsSharedState};
-use crate::definition::FailedEvent;
+use crate::internal::definition::FailedEvent;
 use crate::link::{BATCH_LEN, CallItem, CallOutcome};
 
 /// The queued and failed events of one role, which are also in memory.

@@ -1,6 +1,7 @@
 //! The views of a function, and why it waits or fails.
 
 use allotment_framework_sdk::Timestamp;
+use allotment_framework_sdk::proto::internal::platform::{self, Platform};
 use allotment_framework_sdk::proto::pools::is_model;
 use allotment_framework_sdk::runtime::{Explanation, Query, RECENT};
 use allotment_framework_sdk::security::{Caller, Object, Right};
@@ -9,7 +10,7 @@ use super::definitions::routes;
 use super::function::FunctionState;
 use super::workers::WorkerPhase;
 use super::{FunctionsCore, FunctionsCounters, FunctionsSharedState};
-use crate::definition::{Code, FunctionView, short_name};
+use crate::internal::definition::{Code, FunctionView, short_name};
 use crate::runtimes::Runtime;
 use crate::trigger::Trigger;
 
@@ -104,23 +105,20 @@ impl FunctionState {
         let is_from_agent =
             matches!(definition.code, Code::Zip(_)) && !definition.environment.contains_key("PATH");
         let runtime = shared.settings.runtimes.get(&definition.runtime).ok()?;
-        let (program, fact, value) = match &runtime {
-            Runtime::Python(program) => {
-                (program.as_str(), "python=", program.strip_prefix("python")?)
-            }
-            Runtime::Node => ("node", "node=", "true"),
+        let (program, python) = match &runtime {
+            Runtime::Python(program) => (program.as_str(), Some(program.strip_prefix("python")?)),
+            Runtime::Node => ("node", None),
             _ => return None,
         };
         let is_missing = || {
             agents.values().all(|agent| {
-                let mut facts = agent
-                    .text_attribute("allot.platform")
-                    .unwrap_or_default()
-                    .split(',');
-                let values = facts.find_map(|it| it.strip_prefix(fact));
+                let platform = Platform::parse(agent.text_attribute(platform::ATTRIBUTE));
+                let is_present = match python {
+                    Some(version) => platform.python.map(|it| it.contains(version)),
+                    None => platform.node,
+                };
                 // A pool's model may describe the controller's host.
-                !is_model(agent.agent.as_str())
-                    && values.is_some_and(|values| values.split(' ').all(|it| it != value))
+                !is_model(agent.agent.as_str()) && is_present == Some(false)
             })
         };
         (is_from_agent && self.workers.is_empty() && !agents.is_empty() && is_missing())

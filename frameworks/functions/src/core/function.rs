@@ -16,7 +16,7 @@ use super::scaling::Scaling;
 use super::triggers::FunctionTriggers;
 use super::workers::{StartFailures, Worker};
 use super::yielding::Handover;
-use crate::definition::{Code, Definition, WorkerOptions, qualified_name};
+use crate::internal::definition::{Code, Definition, WorkerOptions, qualified_name};
 
 /// How long a temporary function outlives its last map, whose client may be reconnecting.
 const TEMPORARY_FOR: Duration = Duration::from_secs(60);
@@ -30,6 +30,7 @@ pub struct StoredFunction {
     pub id: u64,
     pub revision: u64,
     /// Its role is always set.
+    #[serde(with = "crate::internal::definition::stored")]
     pub definition: Definition,
     /// The user who changed it last.
     pub owner: Option<String>,
@@ -69,7 +70,6 @@ impl StoredFunction {
 pub(super) struct FunctionState {
     pub(super) stored: Arc<StoredFunction>,
     pub(super) role: Role,
-    pub(super) options: WorkerOptions,
     pub(super) filter: AgentFilter,
     pub(super) calls: WaitingCalls,
     pub(super) events: FunctionEventQueue,
@@ -96,7 +96,6 @@ impl FunctionState {
         Self {
             stored,
             role,
-            options: WorkerOptions::default(),
             filter: AgentFilter::default(),
             calls: WaitingCalls::default(),
             events: FunctionEventQueue::default(),
@@ -120,6 +119,10 @@ impl FunctionState {
 
     pub(super) fn definition(&self) -> &Definition {
         &self.stored.definition
+    }
+
+    pub(super) fn options(&self) -> &WorkerOptions {
+        &self.definition().worker_options
     }
 
     /// The key of one of its records.

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use allotment_framework_sdk::Call;
+use allotment_routes::internal::wire::{Route, ServiceDefinition};
 use allotment_routes::route::parse_host;
-use allotment_routes::wire::{Route, ServiceDefinition};
 use allotment_routes::{MASTER_AGENT_ID, ROUTES_EXECUTOR_ID};
 
 use super::FunctionsCore;

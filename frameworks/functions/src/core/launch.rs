@@ -15,7 +15,7 @@ use ring::hmac;
 use super::function::{FunctionState, StoredFunction};
 use super::workers::{Worker, WorkerPhase};
 use super::{FunctionsSettings, FunctionsSharedState};
-use crate::definition::{Code, REGION, STACK_TAG, short_name};
+use crate::internal::definition::{Code, REGION, STACK_TAG, short_name};
 use crate::link::CallOutcome;
 use crate::runtimes::{Runtime, UnknownRuntimeError};
 use crate::worker::{self, WorkerClientKind};
@@ -134,13 +134,13 @@ impl FunctionState {
             definition.worker_cpus(),
             definition.memory_mib + WRAPPER_MIB,
         );
-        format!("cpus:{cpus:.3};mem:{mem};gpus:{:.3}", self.options.gpus)
+        format!("cpus:{cpus:.3};mem:{mem};gpus:{:.3}", self.options().gpus)
             .parse()
             .unwrap_or(Resources::EMPTY)
     }
 
     fn timeout_secs(&self) -> u32 {
-        match self.options.is_untimed {
+        match self.options().is_untimed {
             true => UNTIMED_SECS,
             false => self.definition().timeout_secs,
         }
@@ -195,7 +195,7 @@ impl FunctionState {
                     false if definition.has_python_environment() => ("env", WorkerClientKind::Job),
                     false => (definition.handler.as_str(), WorkerClientKind::Job),
                 };
-                match &self.options.image {
+                match &self.options().image {
                     Some(image) => (in_image(image, &[program.to_owned()], &[], None), client),
                     None => (exec(program, &[]), client),
                 }
@@ -345,7 +345,7 @@ impl FunctionState {
         }
         offer.launch(task);
         let idle_timeout = self
-            .options
+            .options()
             .idle_millis
             .map_or(Duration::MAX, |it| Duration::from_millis(it.into()));
         let worker = Worker {

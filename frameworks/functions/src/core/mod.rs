@@ -36,7 +36,7 @@ use allotment_framework_sdk::runtime::{
 };
 use allotment_framework_sdk::scheduling::{OfferScheduler, SchedulingOptions, Workload as _};
 use allotment_framework_sdk::{Call, Extras, FrameworkId, Role, TaskId, Timestamp};
-use allotment_routes::publisher::RoutePublisher;
+use allotment_routes::internal::publisher::RoutePublisher;
 use anyhow::Context as _;
 
 pub use self::definitions::FunctionChange;

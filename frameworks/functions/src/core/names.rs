@@ -9,7 +9,7 @@ use http::StatusCode;
 
 use super::function::FunctionState;
 use super::{FunctionsCore, StoredFunction, function_of};
-use crate::definition::{STACK_TAG, qualified_name, short_name};
+use crate::internal::definition::{STACK_TAG, qualified_name, short_name};
 
 impl FunctionsCore {
     /// The functions that `NAME` or `NAME@ROLE` may mean. The first to have had the name is first.

@@ -4,15 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_framework_sdk::ExecutorEvent;
 use allotment_framework_sdk::proto::features::WRAPPER;
+use allotment_framework_sdk::proto::internal::features::USER_CACHES;
 use allotment_framework_sdk::proto::pools::is_model;
 use allotment_framework_sdk::scheduling::{
     AgentGroup, OfferScheduler, OfferSet, OpenOffer, SchedulingEvent, Shape, VacateReply,
     VacateRequest, Waiting, Workload,
 };
 use allotment_framework_sdk::{AgentId, Offer, Role, TaskId};
-use allotment_projects::cache;
-use allotment_projects::task::PLATFORM_ATTRIBUTE;
-use allotment_routes::publisher::is_for_routes;
+use allotment_routes::internal::publisher::is_for_routes;
 
 use super::function::FunctionState;
 use super::{FRAMEWORK_KEY, FunctionsCore, FunctionsSharedState};
@@ -37,8 +36,7 @@ impl FunctionsSharedState {
 impl FunctionState {
     fn is_new_enough(&self, agent: &Offer) -> bool {
         agent.has_feature(WRAPPER)
-            && (!self.definition().needs_user_cache()
-                || cache::is_supported_by(agent.text_attribute(PLATFORM_ATTRIBUTE)))
+            && (!self.definition().needs_user_cache() || agent.has_feature(USER_CACHES))
     }
 
     /// The running agents that are new enough for its workers.

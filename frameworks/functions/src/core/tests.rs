@@ -7,7 +7,7 @@ use allotment_framework_sdk::types::Attribute;
 use allotment_framework_sdk::{AttributeValue, Event, Offer};
 
 use super::*;
-use crate::definition::{Code, Definition};
+use crate::internal::definition::{Code, Definition};
 use crate::trigger::Trigger;
 
 struct FunctionsCoreHarness {

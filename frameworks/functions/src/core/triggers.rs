@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::function::{FunctionState, StoredFunction};
 use super::{FunctionsCore, FunctionsEffect, FunctionsSharedState};
 use crate::archive::hash;
-use crate::definition::{ACCOUNT, REGION};
+use crate::internal::definition::{ACCOUNT, REGION};
 use crate::link::CallItem;
 use crate::s3::S3BucketError;
 use crate::trigger::{Trigger, s3_endpoint};

@@ -2,7 +2,7 @@
 
 use allotment_framework_sdk::types::role::RoleError;
 
-use crate::definition::{ENVIRONMENT_LEN_MAX, TRIGGERS_MAX};
+use crate::internal::definition::{ENVIRONMENT_LEN_MAX, TRIGGERS_MAX};
 use crate::trigger::{METHODS, Trigger};
 use allotment_framework_sdk::schedule::TimetableError;
 

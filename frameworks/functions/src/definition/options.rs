@@ -1,14 +1,12 @@
-//! The settings of workers that Lambda lacks. They are one tag, because [`Definition`] is released.
+//! The settings of workers that Lambda lacks.
 
 use allotment_framework_sdk::tasks::{AgentFilter, InvalidPattern};
 use allotment_framework_sdk::wants::Constraint;
 use allotment_projects::cache::ENVIRONMENT_VARIABLE;
 use serde::{Deserialize, Serialize};
 
-use super::{Definition, JOB_RUNTIME, PYTHON_RUNTIME};
+use super::{Definition, JOB_RUNTIME, OPTIONS_TAG, PYTHON_RUNTIME};
 
-/// The tag with a function's [`WorkerOptions`], as JSON.
-pub const OPTIONS_TAG: &str = "allot:workers";
 /// Each constraint is evaluated for each agent.
 const CONSTRAINTS_MAX: usize = 32;
 
@@ -50,47 +48,42 @@ pub enum WorkerOptionsError {
 }
 
 impl WorkerOptions {
-    /// The options of a definition.
-    ///
-    /// # Errors
-    /// One is invalid, or does not apply to its runtime.
-    pub fn of(definition: &Definition) -> Result<Self, WorkerOptionsError> {
-        let Some(text) = definition.tags.get(OPTIONS_TAG) else {
-            return Ok(Self::default());
-        };
-        let options: Self = serde_json::from_str(text)?;
-        let (gpus, n_constraints) = (options.gpus, options.constraints.len());
+    pub(super) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Checks that each option is valid, and applies to the definition's runtime.
+    pub(super) fn check(&self, definition: &Definition) -> Result<(), WorkerOptionsError> {
+        let (gpus, n_constraints) = (self.gpus, self.constraints.len());
         if !(0.0..=1024.0).contains(&gpus) || gpus > 1.0 && gpus.fract() != 0.0 {
             return Err(WorkerOptionsError::InvalidGpus(gpus));
         }
         if n_constraints > CONSTRAINTS_MAX {
             return Err(WorkerOptionsError::TooManyConstraints(n_constraints));
         }
-        AgentFilter::new(&options.constraints)?;
+        AgentFilter::new(&self.constraints)?;
         let runtime = definition.runtime.clone();
         let for_executors = [
-            ("image", options.image.is_some() && runtime != JOB_RUNTIME),
-            ("host_user", options.host_user.is_some()),
-            ("is_untimed", options.is_untimed),
+            ("image", self.image.is_some() && runtime != JOB_RUNTIME),
+            ("host_user", self.host_user.is_some()),
+            ("is_untimed", self.is_untimed),
         ];
         match for_executors.into_iter().find(|(_, is_set)| *is_set) {
             Some((option, _)) if !definition.is_executor() => {
                 Err(WorkerOptionsError::Unsupported { runtime, option })
             }
-            _ => Ok(options),
-        }
-    }
-
-    /// Adds them to a definition, unless they are the defaults.
-    pub fn apply(&self, definition: &mut Definition) {
-        if *self != Self::default() || definition.needs_user_cache() {
-            let text = serde_json::to_string(self).unwrap_or_default();
-            definition.tags.insert(OPTIONS_TAG.to_owned(), text);
+            _ => Ok(()),
         }
     }
 }
 
 impl Definition {
+    /// Whether it needs a framework that knows worker options. The frameworks that do not would
+    /// also ignore a Python environment.
+    pub fn needs_worker_options(&self) -> bool {
+        !self.worker_options.is_default() || self.needs_user_cache()
+    }
+
     /// Whether it belongs to a Python executor. Only its owner can then call or change it.
     pub fn is_executor(&self) -> bool {
         self.runtime == PYTHON_RUNTIME

@@ -17,12 +17,12 @@ use http::request::Parts;
 
 use super::lambda::LambdaApiError;
 use super::{FunctionsLeader, FunctionsProcess, scan};
-use crate::core::{
+use crate::internal::core::{
     FunctionAction, FunctionChange, FunctionsRequest, ListingRequest, StoredFunction, choose,
     not_found, watch_key,
 };
-use crate::definition::{
-    Code, DEFINITION_LEN_MAX, Definition, FunctionView, WorkerOptions, parse_reference,
+use crate::internal::definition::{
+    Code, DEFINITION_LEN_MAX, Definition, DefinitionFormat, FunctionView, parse_reference,
     qualified_name, short_name,
 };
 use crate::link::CallOutcome;
@@ -191,7 +191,7 @@ impl FunctionsApiCall {
         Ok(hash)
     }
 
-    /// Creates a function, or replaces `previous`.
+    /// Creates a function, or replaces `previous`. The definition may be in either format.
     pub(super) async fn define(
         &self,
         name: &str,
@@ -222,8 +222,9 @@ impl FunctionsApiCall {
                 "the definition is larger than {DEFINITION_LEN_MAX} bytes; shorten it"
             )));
         }
-        let options = WorkerOptions::of(&definition).map_err(Failure::invalid)?;
-        if let Some(account) = &options.host_user {
+        DefinitionFormat::accept(&mut definition).map_err(Failure::invalid)?;
+        let host_user = definition.worker_options.host_user.clone();
+        if let Some(account) = &host_user {
             let allowed = self.caller.may_run_as(account);
             allowed.map_err(|reason| Failure::denied(&self.caller, &reason))?;
         }
@@ -273,7 +274,7 @@ impl FunctionsApiCall {
             revision: 0,
             definition,
             owner: self.caller.name().map(str::to_owned),
-            host_user: options.host_user.or_else(|| (!is_trusted).then_some(team)),
+            host_user: host_user.or_else(|| (!is_trusted).then_some(team)),
             modified_millis: 0,
             code_len,
         });
@@ -298,7 +299,7 @@ impl FunctionsApiCall {
         &self,
         function: &Arc<StoredFunction>,
         previous: Option<&StoredFunction>,
-    ) -> Result<BTreeMap<String, crate::core::WatchedListing>, Failure> {
+    ) -> Result<BTreeMap<String, crate::internal::core::WatchedListing>, Failure> {
         let known = previous.into_iter().flat_map(|it| {
             it.definition
                 .triggers

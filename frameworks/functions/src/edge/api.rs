@@ -20,8 +20,10 @@ use super::access::FunctionsApiCall;
 use super::lambda::LambdaApiError;
 use super::{Functions, FunctionsLeader, FunctionsProcess, LogPage, invoke, links, origins};
 use crate::archive::ARCHIVE_LEN_MAX;
-use crate::core::{FunctionAction, LinkPeer, choose, function_of, not_found};
-use crate::definition::{DEFINITION_LEN_MAX, Definition, FailedEvent, FunctionView};
+use crate::internal::core::{FunctionAction, LinkPeer, choose, function_of, not_found};
+use crate::internal::definition::{
+    DEFINITION_LEN_MAX, Definition, DefinitionFormat, FailedEvent, FunctionView,
+};
 
 pub(super) fn routes(routes: Routes<Functions>) -> Routes<Functions> {
     let failed = get(failed_events).post(retry_failed).delete(delete_failed);
@@ -60,14 +62,32 @@ async fn runtimes(State(process): State<Arc<FunctionsProcess>>) -> Json<Vec<Stri
     Json(process.service.config.runtimes.0.keys().cloned().collect())
 }
 
-async fn list(visit: FunctionsApiCall) -> Result<Json<Vec<FunctionView>>, Failure> {
-    visit.views(None).await.map(Json)
+/// A view in the format that the client reads.
+fn formatted(mut view: FunctionView, format: DefinitionFormat) -> FunctionView {
+    format.write(&mut view.definition);
+    view
+}
+
+#[derive(Deserialize)]
+struct ListFunctionsQuery {
+    #[serde(default)]
+    format: DefinitionFormat,
+}
+
+async fn list(
+    visit: FunctionsApiCall,
+    Query(query): Query<ListFunctionsQuery>,
+) -> Result<Json<Vec<FunctionView>>, Failure> {
+    let views = visit.views(None).await?.into_iter();
+    Ok(Json(views.map(|it| formatted(it, query.format)).collect()))
 }
 
 #[derive(Deserialize)]
 struct ShowFunctionQuery {
     /// Only a function that the caller may change, in this role unless it is empty.
     changeable_in: Option<String>,
+    #[serde(default)]
+    format: DefinitionFormat,
 }
 
 async fn show(
@@ -75,13 +95,14 @@ async fn show(
     (Path(name), Query(query)): (Path<String>, Query<ShowFunctionQuery>),
 ) -> Result<Json<FunctionView>, Failure> {
     let Some(role) = query.changeable_in else {
-        return visit.view(&name).await.map(Json);
+        return Ok(Json(formatted(visit.view(&name).await?, query.format)));
     };
     let mut candidates = visit.candidates(&name).await?;
     candidates.retain(|it| role.is_empty() || it.role() == role);
     let function =
         choose(&candidates, &visit.caller, Right::Run)?.ok_or_else(|| not_found(&name))?;
-    visit.view(&function.reference()).await.map(Json)
+    let view = visit.view(&function.reference()).await?;
+    Ok(Json(formatted(view, query.format)))
 }
 
 #[derive(Deserialize)]
@@ -89,7 +110,10 @@ async fn show(
 struct DefineFunctionQuery {
     #[serde(default)]
     create: bool,
-    /// Earlier versions reject this parameter, whereas they would ignore the options' tag.
+    /// The format of the response. The request may have either.
+    #[serde(default)]
+    format: DefinitionFormat,
+    /// A client sends this with the options' tag, which release 0.1.0 would otherwise ignore.
     #[serde(default, rename = "worker_options")]
     _has_worker_options: bool,
 }
@@ -114,7 +138,8 @@ async fn define(
         None if name.contains('@') => candidates.first().cloned(),
         None => choose(&candidates, &visit.caller, Right::Run)?,
     };
-    visit.define(&name, definition, previous).await.map(Json)
+    let view = visit.define(&name, definition, previous).await?;
+    Ok(Json(formatted(view, query.format)))
 }
 
 async fn remove(visit: FunctionsApiCall, Path(name): Path<String>) -> Result<StatusCode, Failure> {

@@ -21,8 +21,8 @@ use http_body_util::BodyExt as _;
 use super::access::FunctionsApiCall;
 use super::lambda::{LambdaApiError, LambdaFunctionName};
 use super::{FunctionsLeader, lock};
-use crate::core::{self, FunctionAction, StoredFunction};
-use crate::definition::{EVENT_LEN_MAX, PAYLOAD_LEN_MAX, arn};
+use crate::internal::core::{self, FunctionAction, StoredFunction};
+use crate::internal::definition::{EVENT_LEN_MAX, PAYLOAD_LEN_MAX, arn};
 use crate::link::{CallItem, CallOutcome};
 
 /// Longer than the pause of any AWS SDK between two attempts.

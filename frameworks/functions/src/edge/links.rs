@@ -12,7 +12,7 @@ use http::StatusCode;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{FunctionsLeader, lock};
-use crate::core::{
+use crate::internal::core::{
     FunctionAction, FunctionsCore, FunctionsNotice, FunctionsRequest, LinkPeer, StoredFunction,
 };
 use crate::link::{CallOutcome, Frames, LinkFrame};

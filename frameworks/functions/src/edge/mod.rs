@@ -38,10 +38,10 @@ use self::links::OpenLinks;
 use self::logs::FunctionLogs;
 pub use self::logs::LogPage;
 use crate::archive::ARCHIVE_LEN_MAX;
-use crate::core::{
+use crate::internal::core::{
     FunctionsCore, FunctionsEffect, FunctionsNotice, FunctionsSettings, WorkerPathSigner,
 };
-use crate::definition::DEFINITION_LEN_MAX;
+use crate::internal::definition::DEFINITION_LEN_MAX;
 use crate::runtimes::Runtimes;
 
 /// The default port.

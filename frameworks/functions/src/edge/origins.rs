@@ -22,7 +22,7 @@ use tracing::warn;
 use super::access::FunctionsApiCall;
 use super::{FunctionsLeader, FunctionsProcess};
 use crate::archive::hash;
-use crate::core::{ApiOrigin, FunctionsRequest};
+use crate::internal::core::{ApiOrigin, FunctionsRequest};
 
 /// The route at which standbys read the ports.
 pub(super) const PATH: &str = "/v1/function-ports";

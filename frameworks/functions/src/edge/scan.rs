@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 
 use allotment_framework_sdk::security::accounts;
 
-use crate::core::{
+use crate::internal::core::{
     ENTRIES_MAX, ListingRequest, TriggerScanError, WatchedListing, WatchedObjectVersion,
 };
 use crate::s3::Bucket;

@@ -9,7 +9,7 @@ use std::io;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-use crate::definition::PAYLOAD_LEN_MAX;
+use crate::internal::definition::PAYLOAD_LEN_MAX;
 
 pub(crate) const READY: u8 = 1;
 pub(crate) const CALL: u8 = 2;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{CLUSTER_COOKIES, RouteMatch, decoded};
 use crate::archive::hash;
-use crate::definition::ACCOUNT;
+use crate::internal::definition::ACCOUNT;
 use crate::trigger::{GatewayPayloadFormat, Http};
 
 /// The headers of one connection, and those that the gateway sets.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 
-use crate::definition::PAYLOAD_LEN_MAX;
+use crate::internal::definition::PAYLOAD_LEN_MAX;
 
 /// The values of one input.
 pub type Values = Vec<Vec<u8>>;

@@ -16,7 +16,7 @@ use prost::Message as _;
 use walkdir::WalkDir;
 
 use crate::archive::{Packer, enclosed};
-use crate::definition::PAYLOAD_LEN_MAX;
+use crate::internal::definition::PAYLOAD_LEN_MAX;
 use crate::job::{JobFile, JobSpec};
 
 /// The size of a file's entry without its name and data.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::definition::PAYLOAD_LEN_MAX;
+use crate::internal::definition::PAYLOAD_LEN_MAX;
 use crate::link::{BATCH_LEN, CallItem, CallOutcome};
 
 #[derive(Debug, Default)]

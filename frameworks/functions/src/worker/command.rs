@@ -17,7 +17,7 @@ use super::calls::{WorkerCalls, too_large};
 use super::runtime::{RuntimeProcessGroup, describe};
 use super::{MAP_DIRECTORY, WorkerProgram};
 use crate::archive::enclosed;
-use crate::definition::PAYLOAD_LEN_MAX;
+use crate::internal::definition::PAYLOAD_LEN_MAX;
 use crate::link::{CallOutcome, CommandInput};
 use crate::replacement::arguments;
 

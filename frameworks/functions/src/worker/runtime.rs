@@ -25,7 +25,7 @@ use tokio::task::JoinSet;
 use super::calls::{WorkerCalls, too_large};
 use super::siblings::SiblingClient;
 use super::{SETTINGS_VARIABLE, WorkerClientKind, WorkerProgram};
-use crate::definition::{PAYLOAD_LEN_MAX, arn};
+use crate::internal::definition::{PAYLOAD_LEN_MAX, arn};
 use crate::link::{BATCH_LEN, CallOutcome};
 
 /// A child and its process group, which is killed when this is dropped.

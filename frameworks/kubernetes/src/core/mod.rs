@@ -50,7 +50,7 @@ use allotment_framework_sdk::runtime::{
 };
 use allotment_framework_sdk::scheduling::{OfferScheduler, SchedulingOptions, Workload as _};
 use allotment_framework_sdk::{AgentId, Call, FrameworkId, Role, Timestamp};
-use allotment_routes::publisher::RoutePublisher;
+use allotment_routes::internal::publisher::RoutePublisher;
 use k8s_openapi::api::networking::v1::Ingress;
 
 pub(crate) use self::error::AgentAddressError;

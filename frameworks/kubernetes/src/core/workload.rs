@@ -8,7 +8,7 @@ use allotment_framework_sdk::scheduling::{
     OfferScheduler, OfferSet, SchedulingEvent, VacateReply, VacateRequest, Waiting, Workload,
 };
 use allotment_framework_sdk::{AgentId, ExecutorEvent, Plan, Role, TaskId};
-use allotment_routes::publisher::is_for_routes;
+use allotment_routes::internal::publisher::is_for_routes;
 
 use super::pod::PodRunState;
 use super::{KubernetesCore, KubernetesSyncWork};

@@ -2,10 +2,10 @@
 
 use allotment_framework_sdk::proto::allot::DeclaredService;
 use allotment_routes::explain::covers;
-use allotment_routes::route::{ANY_HOST, DEFAULT_GROUP, parse_path};
-use allotment_routes::wire::{
+use allotment_routes::internal::wire::{
     CertificateSource, InlineCertificate, PathMatch, Route, ServiceDefinition,
 };
+use allotment_routes::route::{ANY_HOST, DEFAULT_GROUP, parse_path};
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
 
 use super::{Data, annotation, list, service, text};

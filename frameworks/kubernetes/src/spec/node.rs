@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use allotment_framework_sdk::{AgentId, AttributeValue, Offer, ResourceName, Resources, Timestamp};
+use allotment_proto::internal::platform::{self, Platform};
 use serde_json::{Value, json};
 
 use super::resources::GPU;
@@ -78,12 +79,8 @@ pub(crate) fn agent_label(agent: &AgentId) -> String {
 }
 
 fn architecture(agent: &Offer) -> &str {
-    let platform = agent.attributes.iter().find_map(|it| match &it.value {
-        AttributeValue::Text(text) if it.name == "allot.platform" => Some(text),
-        _ => None,
-    });
-    let stated = platform.and_then(|it| it.split(',').find_map(|pair| pair.strip_prefix("arch=")));
-    match stated.unwrap_or(std::env::consts::ARCH) {
+    let platform = Platform::parse(agent.text_attribute(platform::ATTRIBUTE));
+    match platform.arch.unwrap_or(std::env::consts::ARCH) {
         "x86_64" | "X86_64" => "amd64",
         "aarch64" => "arm64",
         other => other,

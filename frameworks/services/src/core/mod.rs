@@ -31,7 +31,7 @@ use std::time::Duration;
 use allotment_framework_sdk::api::Update;
 use allotment_framework_sdk::scheduling::{OfferScheduler, Workload as _};
 use allotment_framework_sdk::{Call, Event, Extras, Offer, Plan};
-use allotment_routes::publisher::RoutePublisher;
+use allotment_routes::internal::publisher::RoutePublisher;
 use allotment_types::{AgentId, Effects, FrameworkId, OfferId, Random, Role, TaskId, Timestamp};
 
 use api::{authorize, task_stats, view};

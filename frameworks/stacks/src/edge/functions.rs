@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use allotment_framework_sdk::runtime::Report;
 use allotment_functions::archive;
-use allotment_functions::definition::{FunctionView, short_name};
+use allotment_functions::internal::definition::{FunctionView, short_name};
 use anyhow::ensure;
 use hyper::Method;
 use serde_json::Value;
@@ -57,7 +57,8 @@ impl StackSession<'_> {
         let observe = |(name, view): (String, FunctionView)| {
             self.function_references
                 .insert(name.clone(), view.reference());
-            let mut function = Observed::function(&view);
+            let mut function =
+                Observed::defined_function(crate::resource::function_spec(&view.definition));
             let id = if view.unique_name.is_empty() {
                 &name
             } else {

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use allotment_batch::client::BatchConnection;
-use allotment_batch::client::failover::submit_request;
-use allotment_batch::submit::{self, LocalSubmitEnvironment};
+use allotment_batch::internal::client::BatchConnection;
+use allotment_batch::internal::client::QueueCalls as _;
+use allotment_batch::internal::client::failover::submit_request;
+use allotment_batch::internal::submit::{self, LocalSubmitEnvironment};
 use allotment_operator::ClusterClient;
 use allotment_operator::failure::CliError;
 use allotment_operator::rpc::{self, PeerComponent};
-use allotment_proto::allot::{
+use allotment_proto::internal::allot::{
     ClusterSubmission, JobActionRequest, JobClusterView, JobSelection, ListClustersRequest,
     ListJobsRequest, ReserveClustersRequest, WaitJobsRequest,
 };
@@ -47,7 +48,8 @@ fn clusters(
             .map_err(|error| anyhow!("its submit file, {error}"))?;
         return Ok((read.clusters, read.warnings));
     }
-    let mut cluster = job.into_command().into_submission(owner)?;
+    let mut cluster =
+        allotment_batch::internal::command_job::submission(job.into_command(), owner)?;
     cluster.cluster = Some(first);
     Ok((vec![cluster], Vec::new()))
 }
@@ -86,7 +88,7 @@ async fn connect(ctx: &ClusterClient) -> anyhow::Result<BatchConnection> {
 }
 
 async fn queued(batch: &mut BatchConnection) -> anyhow::Result<BTreeMap<u32, JobClusterView>> {
-    let listed = batch.client.list_clusters(ListClustersRequest {}).await;
+    let listed = batch.queue().list_clusters(ListClustersRequest {}).await;
     let listed = listed
         .map_err(|status| batch.call_error(&status))?
         .into_inner();
@@ -110,7 +112,7 @@ async fn health(
     };
     let Some(cluster) = queued else {
         let events = match batch
-            .client
+            .queue()
             .wait_jobs(WaitJobsRequest {
                 selection: selection(vec![id]),
             })
@@ -139,7 +141,7 @@ async fn health(
             ..ListJobsRequest::default()
         };
         let held = batch
-            .client
+            .queue()
             .list_jobs(request)
             .await
             .map_err(|status| batch.call_error(&status))?
@@ -209,9 +211,9 @@ impl StackSession<'_> {
         spec: &Value,
     ) -> anyhow::Result<Vec<u32>> {
         let count = u32::try_from(clusters(&job.name, spec, &self.files.directory, 1)?.0.len())?;
-        let mut batch = connect(self.ctx).await?;
+        let batch = connect(self.ctx).await?;
         let reserved = batch
-            .client
+            .queue()
             .reserve_clusters(ReserveClustersRequest { count })
             .await;
         let first = reserved
@@ -237,8 +239,8 @@ impl StackSession<'_> {
             cluster.template.accounting_group =
                 cluster.template.accounting_group.take().or(account);
         }
-        let mut batch = connect(self.ctx).await?;
-        match batch.client.submit_jobs(submit_request(clusters)).await {
+        let batch = connect(self.ctx).await?;
+        match batch.queue().submit_jobs(submit_request(clusters)).await {
             Err(status) if status.code() != tonic::Code::AlreadyExists => {
                 Err(batch.call_error(&status))
             }
@@ -261,7 +263,7 @@ impl StackSession<'_> {
         }
         let reason = Some(format!("by stack {}", self.name));
         let removed = batch
-            .client
+            .queue()
             .remove_jobs(JobActionRequest {
                 selection: selection(stack_clusters),
                 reason,

@@ -5,7 +5,8 @@
 
 use allotment_framework_sdk::Role;
 use allotment_framework_sdk::security::{Caller, Object, Right, teams};
-use allotment_functions::{definition, runtimes};
+use allotment_functions::internal::definition;
+use allotment_functions::runtimes;
 use allotment_services::core::id::AppId;
 
 use super::live::LiveResources;

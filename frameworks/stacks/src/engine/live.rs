@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_functions::definition::FunctionView;
 use allotment_pools::core::PoolMachinePhase;
 use allotment_pools::core::view::PoolView;
 use allotment_services::core::STATUS_FIELD;
@@ -112,11 +111,10 @@ impl Observed {
     }
 
     /// A function starts workers only when it is called, so it is ready once it is defined.
-    pub fn function(view: &FunctionView) -> Self {
-        let owner = view.definition.tags.get(OWNER_LABEL).cloned();
+    pub(crate) fn defined_function(spec: Value) -> Self {
         Self {
-            owner,
-            ..Self::ready(json!(view.definition))
+            owner: spec["tags"][OWNER_LABEL].as_str().map(str::to_owned),
+            ..Self::ready(spec)
         }
     }
 

@@ -3,7 +3,7 @@
 
 use allotment_framework_sdk::Role;
 
-use allotment_functions::definition::{self, Definition};
+use allotment_functions::internal::definition::{self, Definition, DefinitionFormat};
 use allotment_functions::trigger::{Trigger, s3_endpoint};
 use allotment_pools::core::{self as pools, PoolSpec};
 use serde::de::DeserializeOwned;
@@ -449,7 +449,10 @@ pub(super) fn function(cx: &TemplateContext, line: usize, name: String, mut func
         .insert(OWNER_LABEL.to_owned(), stack.to_string());
     function.role = function.role.or_else(|| stack.team().map(str::to_owned));
     connect_to_s3(cx, line, &mut function);
-    let spec = json!(function);
+    if let Err(error) = DefinitionFormat::accept(&mut function) {
+        cx.refuse(line, error.to_string());
+    }
+    let spec = crate::resource::function_spec(&function);
     let valid = function.validate().or_else(|error| {
         if lacks_input(&spec) {
             Ok(())

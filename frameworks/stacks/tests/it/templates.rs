@@ -42,6 +42,34 @@ pub(crate) fn only(text: &str) -> Value {
 }
 
 #[test]
+#[allow(deprecated, reason = "it also tests a released method")]
+fn worker_options_are_stored_as_a_0_3_0_framework_reports_them() {
+    let template = |options: &str| {
+        format!(
+            "Resources:
+  F: {{Type: AWS::Serverless::Function, Properties: {{Runtime: python3, Handler: index.h, \
+             InlineCode: code, Tags: {{'allot:workers': '{options}'}}}}}}"
+        )
+    };
+    let spec = only(&template(r#"{"gpus": 1}"#));
+    assert_eq!(
+        spec["tags"]["allot:workers"],
+        r#"{"gpus":1.0,"image":null,"constraints":[],"host_user":null,"idle_millis":null,"is_untimed":false}"#
+    );
+    let view = serde_json::from_value(json!({
+        "name": "f", "definition": spec, "revision": 1, "modified": 1.5, "code_len": 2,
+        "workers": 0, "waiting": 0, "failed_events": 0, "problem": null, "urls": {},
+    }));
+    let live = allotment_stacks::engine::Observed::function(&view.unwrap());
+    assert_eq!((live.spec, live.owner.as_deref()), (spec, Some("site")));
+    let error = read(&template("text"), &[]).unwrap_err();
+    assert!(
+        error.contains("the tag allot:workers is malformed"),
+        "{error}"
+    );
+}
+
+#[test]
 fn all_problems_are_listed_at_once_with_their_lines() {
     assert_rejected(
         "Parameters:

@@ -14,7 +14,7 @@ use allotment_proto::usage::HOUR;
 use allotment_types::AgentId;
 use prost::Message;
 
-use crate::core::registry::{StoreNamespace, StoredEntry};
+use crate::internal::core::registry::{StoreNamespace, StoredEntry};
 
 /// The namespace of the store that holds usage. Frameworks cannot access it.
 pub const NAMESPACE: &str = "allotment/usage";

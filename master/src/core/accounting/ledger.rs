@@ -13,7 +13,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::layout::{self, DAILY, DAY, HOURLY, TIME_MAX, UsageCursor, UsageTier};
-use crate::core::registry::StoreNamespace;
+use crate::internal::core::registry::StoreNamespace;
 
 /// Above this size a tier loses its oldest periods early: about 150,000 sums with typical names.
 const TIER_BYTES_MAX: usize = 16 << 20;

@@ -165,10 +165,6 @@ fn is_usage_overdue(
     cursor.recorded_at < limit.as_millis() / 1000 && launches.any(|at| at < limit)
 }
 
-// Release 0.1.0 has this name.
-#[doc(hidden)]
-pub use self::UsageSelection as Selection;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,8 +10,8 @@ use allotment_types::{Role, Timestamp};
 use bytes::Bytes;
 
 use super::layout::{self, AccountNames, DAILY, DAY, HOURLY, TIME_MAX};
-use crate::core::MasterRequestError;
-use crate::core::registry::StoreNamespace;
+use crate::internal::core::MasterRequestError;
+use crate::internal::core::registry::StoreNamespace;
 
 /// In the order of [`AccountNames`].
 const GROUPS: [&str; 3] = ["role", "user", "framework"];

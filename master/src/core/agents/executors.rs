@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 
 use allotment_allocator::{Grant, Recovery};
-use allotment_proto::allot::master_message::Message;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message;
 use allotment_proto::scheduler::{call, event};
-use allotment_proto::{allot, mesos, scheduler};
+use allotment_proto::{mesos, scheduler};
 use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources};
 
 use super::super::MasterCore;
@@ -18,7 +19,7 @@ use super::super::frameworks::framework::MasterFramework;
 use super::super::output::{EventSubject, empty_event};
 use super::super::text::format_holders;
 use super::agent::MasterAgent;
-use crate::core::frameworks::error::SchedulerCallError;
+use crate::internal::core::frameworks::error::SchedulerCallError;
 
 /// The largest message between a framework and its executor, in bytes.
 const MESSAGE_DATA_MAX: usize = 4 << 20;

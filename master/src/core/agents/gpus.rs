@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use allotment_proto::features::{GPU_SHARES_BETWEEN_TEAMS_NUMBER, GPU_SHARES_NUMBER};
+use allotment_proto::internal::allot::AgentFeature;
 use allotment_types::gpus::{FreeGpus, is_fraction};
 use allotment_types::{Fixed, FrameworkId, ResourceName, ResourceValue, Resources, TaskId};
 
@@ -15,42 +15,42 @@ use super::agent::MasterAgent;
 
 /// One task's fraction of a device.
 #[derive(Debug, Clone)]
-pub(in crate::core) struct GpuShare {
-    pub(in crate::core) device: u32,
-    pub(in crate::core) amount: Fixed,
+pub(in crate::internal::core) struct GpuShare {
+    pub(in crate::internal::core) device: u32,
+    pub(in crate::internal::core) amount: Fixed,
     /// Empty for a role outside every team.
-    pub(in crate::core) team: Arc<str>,
+    pub(in crate::internal::core) team: Arc<str>,
 }
 
 #[derive(Debug, Default)]
-pub(in crate::core) struct AgentGpus {
+pub(in crate::internal::core) struct AgentGpus {
     /// The tasks that hold a fraction.
-    pub(in crate::core) shares: BTreeMap<(FrameworkId, TaskId), GpuShare>,
+    pub(in crate::internal::core) shares: BTreeMap<(FrameworkId, TaskId), GpuShare>,
     /// The whole devices in outstanding offers.
-    pub(in crate::core) n_promised: u64,
+    pub(in crate::internal::core) n_promised: u64,
 }
 
 /// A device on which fractions run.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::core) struct SharedGpu<'a> {
-    pub(in crate::core) free: Fixed,
+pub(in crate::internal::core) struct SharedGpu<'a> {
+    pub(in crate::internal::core) free: Fixed,
     /// The only team that may add tasks; `None` if the agent lets teams share.
-    pub(in crate::core) team: Option<&'a str>,
+    pub(in crate::internal::core) team: Option<&'a str>,
 }
 
 /// The GPUs of one offer, as its framework sees them.
 #[derive(Debug, Default)]
-pub(in crate::core) struct OfferedGpus {
-    pub(in crate::core) n_promised: u64,
+pub(in crate::internal::core) struct OfferedGpus {
+    pub(in crate::internal::core) n_promised: u64,
     /// The offer's resources with only the promised GPUs and without withheld ports, if that differs.
-    pub(in crate::core) shown: Option<Resources>,
+    pub(in crate::internal::core) shown: Option<Resources>,
     /// The devices, unless they follow from the amount.
-    pub(in crate::core) devices: Option<FreeGpus>,
+    pub(in crate::internal::core) devices: Option<FreeGpus>,
 }
 
 /// What a framework knows about shared devices.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::core) enum GpuAudience<'a> {
+pub(in crate::internal::core) enum GpuAudience<'a> {
     /// It states no demand, like a Mesos client.
     WholeDevices,
     /// It gets whole devices, and sees the shared ones for packing.
@@ -64,15 +64,15 @@ pub(in crate::core) enum GpuAudience<'a> {
     "the agent's free GPUs do not hold gpus {0} now, because other tasks share its devices; launch \
      the task on a later offer"
 )]
-pub(in crate::core) struct GpusTaken(Fixed);
+pub(in crate::internal::core) struct GpusTaken(Fixed);
 
 impl MasterAgent {
-    pub(in crate::core) fn can_share_gpus(&self) -> bool {
-        self.info.features.contains(&GPU_SHARES_NUMBER)
+    pub(in crate::internal::core) fn can_share_gpus(&self) -> bool {
+        self.info.features.contains(&AgentFeature::GpuShares.into())
     }
 
-    pub(in crate::core) fn shared_gpus(&self) -> BTreeMap<u32, SharedGpu<'_>> {
-        let is_open = (self.info.features).contains(&GPU_SHARES_BETWEEN_TEAMS_NUMBER);
+    pub(in crate::internal::core) fn shared_gpus(&self) -> BTreeMap<u32, SharedGpu<'_>> {
+        let is_open = (self.info.features).contains(&AgentFeature::GpuSharesBetweenTeams.into());
         let mut devices = BTreeMap::new();
         for share in self.gpus.shares.values() {
             let device = devices.entry(share.device).or_insert_with(|| SharedGpu {
@@ -85,14 +85,17 @@ impl MasterAgent {
     }
 
     /// The devices that no task uses, given [`Self::shared_gpus`].
-    pub(in crate::core) fn n_unused_gpus(&self, shared: &BTreeMap<u32, SharedGpu<'_>>) -> u64 {
+    pub(in crate::internal::core) fn n_unused_gpus(
+        &self,
+        shared: &BTreeMap<u32, SharedGpu<'_>>,
+    ) -> u64 {
         let idle = gpus_of(&self.total).saturating_sub(gpus_of(&self.allocated));
         let rest = shared.values().map(|device| device.free);
         rest.fold(idle, Fixed::saturating_sub).whole()
     }
 
     /// Describes the GPUs of a new offer. `n_held` unused devices are held for waiting tasks.
-    pub(in crate::core) fn offer_gpus(
+    pub(in crate::internal::core) fn offer_gpus(
         &self,
         offered: &Resources,
         audience: GpuAudience<'_>,
@@ -126,7 +129,10 @@ impl MasterAgent {
     }
 
     /// Checks that `amount` whole devices are free and not promised to another offer.
-    pub(in crate::core) fn check_whole_gpus(&self, amount: Fixed) -> Result<(), GpusTaken> {
+    pub(in crate::internal::core) fn check_whole_gpus(
+        &self,
+        amount: Fixed,
+    ) -> Result<(), GpusTaken> {
         if amount.is_zero() || self.gpus.shares.is_empty() {
             return Ok(());
         }
@@ -137,7 +143,7 @@ impl MasterAgent {
     }
 
     /// Chooses the fullest device of the team that holds a fraction, or else an unused one.
-    pub(in crate::core) fn choose_shared_gpu(
+    pub(in crate::internal::core) fn choose_shared_gpu(
         &self,
         amount: Fixed,
         team: Arc<str>,
@@ -163,7 +169,7 @@ impl MasterAgent {
     }
 }
 
-pub(in crate::core) fn gpus_of(resources: &Resources) -> Fixed {
+pub(in crate::internal::core) fn gpus_of(resources: &Resources) -> Fixed {
     resources.scalar(&ResourceName::GPUS)
 }
 

@@ -16,7 +16,7 @@ const INVERSE_OFFER_NOTICE: Duration = Duration::from_secs(600);
 
 /// Why a task cannot finish before its agent leaves.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::core) enum AgentLifetimeError {
+pub(in crate::internal::core) enum AgentLifetimeError {
     #[error(
         "the task's declared run time is {run_time}, but its agent leaves in {remaining}; use \
          an offer whose unavailability starts later"

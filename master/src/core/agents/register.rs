@@ -2,9 +2,10 @@
 //! admitted.
 
 use allotment_allocator::AgentSpec;
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message;
-use allotment_proto::{allot, convert, mesos};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message;
+use allotment_proto::{convert, mesos};
 use allotment_types::{AgentId, FrameworkId, ResourceName, Resources, TaskId, Timestamp};
 
 use super::super::MasterCore;
@@ -86,6 +87,11 @@ impl MasterCore {
         if let Some(body) = message.message {
             self.on_registered_agent_message(conn, &agent, body);
         }
+    }
+
+    /// The agent that has registered on a connection.
+    pub(crate) fn agent_on(&self, conn: ConnId) -> Option<&AgentId> {
+        Some(&self.agent_conns.get(&conn)?.as_ref()?.agent)
     }
 
     fn reject_agent(&mut self, conn: ConnId, message: String) {

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use allotment_allocator::Grant;
 use allotment_proto::convert::ResourceError;
+use allotment_proto::internal::allot;
 use allotment_proto::mesos::TaskState;
 use allotment_proto::policy::{TaskPolicy, launched_millis};
-use allotment_proto::{MESSAGE_LEN_MAX, allot, convert, mesos};
+use allotment_proto::{MESSAGE_LEN_MAX, convert, mesos};
 use allotment_types::role::RoleError;
 use allotment_types::{
     AgentId, ExecutorId, FrameworkId, IdError, Resources, Role, TaskId, Timestamp,
@@ -29,7 +30,7 @@ const AGENT_LEN_MAX: usize = MESSAGE_LEN_MAX / 2;
 
 /// Why an agent's `Register` message is invalid.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::core) enum AgentRegistrationError {
+pub(in crate::internal::core) enum AgentRegistrationError {
     #[error(transparent)]
     Id(#[from] IdError),
     #[error(transparent)]

@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
-use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message;
 use allotment_types::{AgentId, Timestamp};
 
 use super::super::MasterCore;

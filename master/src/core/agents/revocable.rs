@@ -4,7 +4,7 @@
 //! its estimate after every registration. The master kills nothing when an estimate shrinks:
 //! evictions are the agent's decision.
 
-use allotment_proto::allot;
+use allotment_proto::internal::allot;
 use allotment_types::{AgentId, Fixed, Resources};
 
 use super::super::MasterCore;

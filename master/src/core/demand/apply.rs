@@ -12,11 +12,11 @@ use super::plan::{self, DemandPlan, PreemptionVictim};
 use super::{
     ClusterDemand, DemandEntryId, DemandHold, HoldStage, PlanningView, is_within, quota_charge,
 };
-use crate::core::agents::agent::MasterAgent;
-use crate::core::agents::gpus::{GpuAudience, OfferedGpus, gpus_of};
-use crate::core::offers::{OfferBatches, OfferTracker};
-use crate::core::operator::shares::RoleWeightsAndQuotas;
-use crate::core::tables::ClusterTables;
+use crate::internal::core::agents::agent::MasterAgent;
+use crate::internal::core::agents::gpus::{GpuAudience, OfferedGpus, gpus_of};
+use crate::internal::core::offers::{OfferBatches, OfferTracker};
+use crate::internal::core::operator::shares::RoleWeightsAndQuotas;
+use crate::internal::core::tables::ClusterTables;
 
 /// A plan of up to this much work runs before every round. After a larger one the planner pauses
 /// in proportion, so that it takes a bounded part of the master's time.
@@ -38,16 +38,16 @@ const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The decisions of one planning pass.
 #[derive(Debug)]
-pub(in crate::core) struct PlanDecisions {
+pub(in crate::internal::core) struct PlanDecisions {
     /// The tasks to preempt.
-    pub(in crate::core) victims: Vec<PreemptionVictim>,
+    pub(in crate::internal::core) victims: Vec<PreemptionVictim>,
     /// Another pass should follow once they are being killed.
-    pub(in crate::core) repeat: bool,
+    pub(in crate::internal::core) repeat: bool,
 }
 
 /// The entry and the holds that an offer is made for.
 #[derive(Debug)]
-pub(in crate::core) struct OfferEarmark {
+pub(in crate::internal::core) struct OfferEarmark {
     entry: DemandEntryId,
     /// Indices into the holds, valid until [`ClusterDemand::end_offering`].
     holds: BTreeSet<usize>,
@@ -55,7 +55,7 @@ pub(in crate::core) struct OfferEarmark {
 
 /// The ready holds whose room or quota is still in outstanding offers.
 #[derive(Debug)]
-pub(in crate::core) struct ObstructedHolds {
+pub(in crate::internal::core) struct ObstructedHolds {
     entries: BTreeSet<DemandEntryId>,
     agents: BTreeSet<AgentId>,
 }
@@ -84,7 +84,7 @@ impl DemandHold {
 
 impl ClusterDemand {
     /// Whether the last plan still holds after declines of ordinary offers.
-    pub(in crate::core) fn is_plan_fresh(&self, now: Timestamp) -> bool {
+    pub(in crate::internal::core) fn is_plan_fresh(&self, now: Timestamp) -> bool {
         now < self.planned_at + PLAN_FRESH_FOR
             && self.wake_at.is_none_or(|at| now < at)
             && (self.holds.iter()).all(|hold| hold.stage == HoldStage::Waiting)
@@ -92,7 +92,7 @@ impl ClusterDemand {
     }
 
     /// Prepares a plan. Returns false while planning is paused by its rate limit.
-    pub(in crate::core) fn begin_plan(&mut self, view: PlanningView<'_>) -> bool {
+    pub(in crate::internal::core) fn begin_plan(&mut self, view: PlanningView<'_>) -> bool {
         let now = view.cluster.now;
         self.wake_at = Some(self.next_plan).filter(|at| *at > now);
         let is_due = self.wake_at.is_none();
@@ -122,13 +122,13 @@ impl ClusterDemand {
     }
 
     /// Tells the allocator what the coming round must leave out of its offers.
-    pub(in crate::core) fn restrict(&mut self, allocator: &mut dyn Allocator) {
+    pub(in crate::internal::core) fn restrict(&mut self, allocator: &mut dyn Allocator) {
         self.restrictions.lend = self.preempt_after.is_some();
         allocator.restrict(&self.restrictions);
     }
 
     /// Runs the planner, and records its holds, restrictions and outcomes.
-    pub(in crate::core) fn plan_once(&mut self, view: PlanningView<'_>) -> PlanDecisions {
+    pub(in crate::internal::core) fn plan_once(&mut self, view: PlanningView<'_>) -> PlanDecisions {
         let now = view.cluster.now;
         let mut holds = std::mem::take(&mut self.holds);
         holds.retain(|hold| !hold.is_transient);
@@ -247,7 +247,7 @@ impl ClusterDemand {
 
     /// Allocates the room of the ready holds whose index `selects` accepts. The caller offers each
     /// allocation, reports it with [`Self::on_offered`], and then calls [`Self::end_offering`].
-    pub(in crate::core) fn grant_ready_holds(
+    pub(in crate::internal::core) fn grant_ready_holds(
         &mut self,
         cluster: ClusterTables<'_>,
         shares: &RoleWeightsAndQuotas,
@@ -314,7 +314,7 @@ impl ClusterDemand {
     }
 
     /// Records that the room of `earmark` is in the offer `number`, and tells its framework.
-    pub(in crate::core) fn on_offered(
+    pub(in crate::internal::core) fn on_offered(
         &mut self,
         offers: &OfferTracker,
         earmark: OfferEarmark,
@@ -341,7 +341,7 @@ impl ClusterDemand {
     }
 
     /// Returns the offers to rescind, because they obstruct ready holds.
-    pub(in crate::core) fn end_offering(
+    pub(in crate::internal::core) fn end_offering(
         &mut self,
         now: Timestamp,
         offers: &OfferTracker,
@@ -439,7 +439,7 @@ impl ClusterDemand {
     }
 
     /// The GPUs of a new offer, as its framework sees them.
-    pub(in crate::core) fn offer_gpus(
+    pub(in crate::internal::core) fn offer_gpus(
         &self,
         agent: &MasterAgent,
         allocation: &Allocation,
@@ -469,7 +469,7 @@ impl ClusterDemand {
     }
 
     /// The selected offers that have reached an age and are not earmarked.
-    pub(in crate::core) fn ordinary_offers(
+    pub(in crate::internal::core) fn ordinary_offers(
         &self,
         now: Timestamp,
         offers: &OfferTracker,

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use allotment_types::gpus::{FreeGpus, is_fraction};
 use allotment_types::{Fixed, ResourceName, Resources};
 
-use crate::core::agents::agent::MasterAgent;
-use crate::core::agents::gpus::{GpuShare, gpus_of};
+use crate::internal::core::agents::agent::MasterAgent;
+use crate::internal::core::agents::gpus::{GpuShare, gpus_of};
 
 const PREFIX: &str = "gpu/";
 const WHOLE: Fixed = Fixed::units(1);

@@ -11,9 +11,9 @@ use allotment_types::{AgentId, FrameworkId, Role, Timestamp};
 
 use super::devices::without_devices;
 use super::{ClusterDemand, DemandHold, HoldStage};
-use crate::core::agents::agent::AgentState;
-use crate::core::frameworks::framework::FrameworkState;
-use crate::core::tables::ClusterTables;
+use crate::internal::core::agents::agent::AgentState;
+use crate::internal::core::frameworks::framework::FrameworkState;
+use crate::internal::core::tables::ClusterTables;
 
 /// The longest time for which a new leader leaves contended room idle. An agent that failed with the
 /// last leader never returns, so this is short.
@@ -28,7 +28,7 @@ fn is_any_missing(cluster: ClusterTables<'_>) -> bool {
 }
 
 /// Returns allocations to the module without offering them.
-pub(in crate::core) fn give_back(
+pub(in crate::internal::core) fn give_back(
     now: Timestamp,
     allocator: &mut dyn Allocator,
     allocations: impl IntoIterator<Item = Allocation>,
@@ -61,7 +61,7 @@ pub(super) struct PendingDivision {
 impl ClusterDemand {
     /// Keeps contended room undivided until the agents and frameworks of the last leader have
     /// returned. Otherwise the first framework to return would get all of it.
-    pub(in crate::core) fn await_returns(&mut self, cluster: ClusterTables<'_>) {
+    pub(in crate::internal::core) fn await_returns(&mut self, cluster: ClusterTables<'_>) {
         self.division.awaits_returns_until =
             is_any_missing(cluster).then(|| cluster.now + RETURN_TIMEOUT);
     }
@@ -80,7 +80,7 @@ impl ClusterDemand {
 
     /// Returns to the module those allocations of a round that the planner divides itself. Then it
     /// adds holds for the deferred starts whose room is free, and returns the index of the first.
-    pub(in crate::core) fn enforce_division(
+    pub(in crate::internal::core) fn enforce_division(
         &mut self,
         now: Timestamp,
         allocator: &mut dyn Allocator,

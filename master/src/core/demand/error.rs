@@ -6,7 +6,7 @@ use allotment_types::{IdError, Role};
 
 /// Why a framework's demand statement was rejected.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::core) enum DemandStatementError {
+pub(in crate::internal::core) enum DemandStatementError {
     #[error(transparent)]
     Role(#[from] RoleError),
     #[error("the demand is for role {role}, which the framework does not have; add the role")]
@@ -37,7 +37,7 @@ pub(in crate::core) enum DemandStatementError {
 
 /// Why one entry of a demand statement is invalid.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::core) enum DemandEntryError {
+pub(in crate::internal::core) enum DemandEntryError {
     #[error(transparent)]
     Gpus(#[from] allotment_types::gpus::InvalidGpuCount),
     #[error(transparent)]

@@ -10,7 +10,7 @@ use super::devices::without_devices;
 use super::plan::{Fragmentation, QuotaBlock, WaitCause, WaitRemedy};
 use super::statement::WaitingUnits;
 use super::{ClusterDemand, DemandEntry, HoldStage, PlanningView};
-use crate::core::text::truncated;
+use crate::internal::core::text::truncated;
 
 /// The most entries or holds that one answer of `allot why` lists.
 const LISTED_MAX: usize = 10;
@@ -298,7 +298,7 @@ impl ClusterDemand {
     }
 
     /// Lines for `allot why` about the selected frameworks and roles.
-    pub(in crate::core) fn why_waiting(
+    pub(in crate::internal::core) fn why_waiting(
         &self,
         view: PlanningView<'_>,
         selects: impl Fn(&FrameworkId, &Role) -> bool,
@@ -321,7 +321,11 @@ impl ClusterDemand {
     }
 
     /// Lines for `allot why` about the room that is reserved on an agent.
-    pub(in crate::core) fn why_held(&self, view: PlanningView<'_>, agent: &AgentId) -> Vec<String> {
+    pub(in crate::internal::core) fn why_held(
+        &self,
+        view: PlanningView<'_>,
+        agent: &AgentId,
+    ) -> Vec<String> {
         let holds = self
             .holds
             .iter()

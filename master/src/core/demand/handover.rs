@@ -13,7 +13,7 @@ use allotment_types::{AgentId, Resources};
 
 use super::devices::without_devices;
 use super::{ClusterDemand, DemandHold, HoldStage, PlanningView, quota_charge};
-use crate::core::agents::gpus::gpus_of;
+use crate::internal::core::agents::gpus::gpus_of;
 
 /// A hold is compared with at most this many allocations of a round.
 const ALLOCATIONS_EXAMINED_MAX: usize = 16;
@@ -31,14 +31,17 @@ impl DemandHold {
 
 impl ClusterDemand {
     /// Lets the next round review the holds on an agent.
-    pub(in crate::core) fn on_room_freed(&mut self, agent: &AgentId) {
+    pub(in crate::internal::core) fn on_room_freed(&mut self, agent: &AgentId) {
         if self.summary.is_large() && !self.holds.is_empty() {
             self.freed.insert(agent.clone());
         }
     }
 
     /// Makes the holds ready whose room is free, and returns their indexes.
-    pub(in crate::core) fn ready_free_holds(&mut self, view: PlanningView<'_>) -> BTreeSet<usize> {
+    pub(in crate::internal::core) fn ready_free_holds(
+        &mut self,
+        view: PlanningView<'_>,
+    ) -> BTreeSet<usize> {
         let (mut ready, freed) = (BTreeSet::new(), std::mem::take(&mut self.freed));
         for at in 0..self.holds.len() {
             let hold = &self.holds[at];
@@ -62,7 +65,7 @@ impl ClusterDemand {
 
     /// Moves the holds of replacements and restarts to room that a round has allocated during a
     /// pause. Returns their indexes, and the allocations that the caller must give back for them.
-    pub(in crate::core) fn divert_to_services(
+    pub(in crate::internal::core) fn divert_to_services(
         &mut self,
         view: PlanningView<'_>,
         allocations: &mut Vec<Allocation>,

@@ -14,10 +14,10 @@ use super::DemandStatementError;
 use super::minimum::smallest_task;
 use super::statement::{ENTRIES_MAX, WaitingUnits};
 use super::{ClusterDemand, DemandEntry, DemandHold, HoldStage, LARGE_CLUSTER, StatedEntries};
-use crate::core::offers::OfferTracker;
-use crate::core::tables::ClusterTables;
-use crate::core::text::truncated;
-use crate::core::views::rows::CpuMemSize;
+use crate::internal::core::offers::OfferTracker;
+use crate::internal::core::tables::ClusterTables;
+use crate::internal::core::text::truncated;
+use crate::internal::core::views::rows::CpuMemSize;
 
 /// The most disruption budgets of one framework.
 const BUDGETS_MAX: usize = 100_000;
@@ -27,7 +27,7 @@ const SPREAD_PATIENCE: Duration = Duration::from_secs(30);
 
 /// A statement that passed validation.
 #[derive(Debug)]
-pub(in crate::core) struct ValidStatement {
+pub(in crate::internal::core) struct ValidStatement {
     role: Role,
     waiting: Vec<WaitingUnits>,
     wire: RoleDemand,
@@ -35,12 +35,12 @@ pub(in crate::core) struct ValidStatement {
 }
 
 impl ValidStatement {
-    pub(in crate::core) const fn role(&self) -> &Role {
+    pub(in crate::internal::core) const fn role(&self) -> &Role {
         &self.role
     }
 
     /// Names the team of the entries with fractions of GPUs.
-    pub(in crate::core) fn set_gpu_team(&mut self, team_of: impl Fn(&Role) -> Arc<str>) {
+    pub(in crate::internal::core) fn set_gpu_team(&mut self, team_of: impl Fn(&Role) -> Arc<str>) {
         let mut team = None;
         for entry in self.waiting.iter_mut().filter(|it| it.has_gpu_fraction()) {
             entry.team = Arc::clone(team.get_or_insert_with(|| team_of(&self.role)));
@@ -48,7 +48,7 @@ impl ValidStatement {
     }
 
     /// The sizes of the waiting tasks.
-    pub(in crate::core) fn sizes(&self) -> impl Iterator<Item = CpuMemSize> {
+    pub(in crate::internal::core) fn sizes(&self) -> impl Iterator<Item = CpuMemSize> {
         let shapes = self.waiting.iter().flat_map(|entry| &entry.shapes);
         shapes.map(|shape| CpuMemSize::of(&shape.resources))
     }
@@ -56,7 +56,7 @@ impl ValidStatement {
 
 impl ClusterDemand {
     /// Replaces the demand of a framework in one role. The caller must request a round.
-    pub(in crate::core) fn apply_statement(
+    pub(in crate::internal::core) fn apply_statement(
         &mut self,
         cluster: ClusterTables<'_>,
         allocator: &mut dyn Allocator,
@@ -118,7 +118,7 @@ impl ClusterDemand {
     }
 
     /// Validates a statement without changing anything.
-    pub(in crate::core) fn validate_statement(
+    pub(in crate::internal::core) fn validate_statement(
         &self,
         cluster: ClusterTables<'_>,
         allocator: &dyn Allocator,
@@ -186,7 +186,7 @@ impl ClusterDemand {
     }
 
     /// Records a `Pending` or a `Demand`, for preemption.
-    pub(in crate::core) fn record_bundle_demand(
+    pub(in crate::internal::core) fn record_bundle_demand(
         &mut self,
         cluster: ClusterTables<'_>,
         id: &FrameworkId,
@@ -254,7 +254,7 @@ impl ClusterDemand {
 
     /// Drops the demand of a framework whose connection ended. Returns whether it had stated any,
     /// in which case a round is needed.
-    pub(in crate::core) fn forget_demand(
+    pub(in crate::internal::core) fn forget_demand(
         &mut self,
         allocator: &mut dyn Allocator,
         id: &FrameworkId,
@@ -274,7 +274,7 @@ impl ClusterDemand {
 
     /// Counts a launch against its entry at once. The framework's next statement follows the
     /// launch, and a plan in between would reserve or preempt for a task that already runs.
-    pub(in crate::core) fn count_launch(
+    pub(in crate::internal::core) fn count_launch(
         &mut self,
         now: Timestamp,
         offers: &OfferTracker,
@@ -347,7 +347,7 @@ impl ClusterDemand {
     }
 
     /// Handles the withdrawal of a `Demand`. Entries reported with `Pending` since then remain.
-    pub(in crate::core) fn end_bundle_demand(&mut self, id: &FrameworkId, role: &Role) {
+    pub(in crate::internal::core) fn end_bundle_demand(&mut self, id: &FrameworkId, role: &Role) {
         if let Some(entries) = self
             .frameworks
             .get_mut(id)
@@ -360,7 +360,7 @@ impl ClusterDemand {
 
     /// Keeps the room of earmarked offers that ended without being declined: they were rescinded,
     /// or used to create a volume.
-    pub(in crate::core) fn keep_room(&mut self, offer: u64) {
+    pub(in crate::internal::core) fn keep_room(&mut self, offer: u64) {
         for hold in &mut self.holds {
             if hold.offers().contains(&offer) {
                 hold.stage = HoldStage::Waiting;

@@ -14,10 +14,10 @@ use allotment_proto::policy::{RunTime, TaskPolicy};
 use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources, Role, TaskId, Timestamp};
 
 use super::{ClusterDemand, DemandEntry, DemandEntryId, DemandHold, HoldClaim, PlanningView};
-use crate::core::agents::agent::{AgentState, MasterAgent};
-use crate::core::operator::shares::RoleWeightsAndQuotas;
-use crate::core::tables::ClusterTables;
-use crate::core::tasks::task::MasterTask;
+use crate::internal::core::agents::agent::{AgentState, MasterAgent};
+use crate::internal::core::operator::shares::RoleWeightsAndQuotas;
+use crate::internal::core::tables::ClusterTables;
+use crate::internal::core::tasks::task::MasterTask;
 
 /// How long a framework may take to learn of the end, or to return after a disconnection.
 const NOTICE_TIME: Duration = Duration::from_secs(60);
@@ -148,7 +148,7 @@ fn members<'a>(
 
 impl ClusterDemand {
     /// Keeps the room and quota that a service's task has just released.
-    pub(in crate::core) fn keep_room_of_task(
+    pub(in crate::internal::core) fn keep_room_of_task(
         &mut self,
         cluster: ClusterTables<'_>,
         shares: &RoleWeightsAndQuotas,
@@ -188,7 +188,7 @@ impl ClusterDemand {
     }
 
     /// Adds the room of a group's task or executor to that of the group, if it is a service.
-    pub(in crate::core) fn keep_room_of_group(
+    pub(in crate::internal::core) fn keep_room_of_group(
         &mut self,
         cluster: ClusterTables<'_>,
         shares: &RoleWeightsAndQuotas,
@@ -243,7 +243,7 @@ impl ClusterDemand {
     }
 
     /// Notes that the master has forgotten a task, so its framework knows of the end.
-    pub(in crate::core) fn on_task_archived(
+    pub(in crate::internal::core) fn on_task_archived(
         &mut self,
         cluster: ClusterTables<'_>,
         (id, task): (&TaskId, &MasterTask),
@@ -282,7 +282,7 @@ impl ClusterDemand {
     }
 
     /// Ends one kept room of the entry that a launch serves: that on its agent, if there is one.
-    pub(in crate::core) fn use_kept_room(
+    pub(in crate::internal::core) fn use_kept_room(
         &mut self,
         (id, role): (&FrameworkId, &Role),
         agent: &AgentId,
@@ -302,7 +302,10 @@ impl ClusterDemand {
     }
 
     /// Ends the kept room of an unreachable task that turns out to be alive.
-    pub(in crate::core) fn on_task_returned(&mut self, (id, task): (&TaskId, &MasterTask)) {
+    pub(in crate::internal::core) fn on_task_returned(
+        &mut self,
+        (id, task): (&TaskId, &MasterTask),
+    ) {
         let group = (task.executor.clone()).map(|it| RoomOwner::Group(task.agent.clone(), it));
         for owner in group.into_iter().chain([RoomOwner::Task(id.clone())]) {
             self.kept.remove(&(task.grant.framework.clone(), owner));

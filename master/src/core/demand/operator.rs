@@ -7,15 +7,17 @@ use allotment_types::{AgentId, Resources};
 
 use super::explain::describe_needs;
 use super::{ClusterDemand, PlanningView};
-use crate::core::io::MasterRequestError;
-use crate::core::registry::PreemptionRecord;
+use crate::internal::core::io::MasterRequestError;
+use crate::internal::core::registry::PreemptionRecord;
 
 /// The longest preemption delay: a year.
 const DELAY_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 impl ClusterDemand {
     /// The room that is withheld from offers: that of holds, and kept room.
-    pub(in crate::core) fn held_room(&self) -> impl Iterator<Item = (&AgentId, &Resources)> {
+    pub(in crate::internal::core) fn held_room(
+        &self,
+    ) -> impl Iterator<Item = (&AgentId, &Resources)> {
         let claims = self.holds.iter().flat_map(|hold| &hold.claims);
         let kept = self.kept.iter().map(|room| (&room.agent, &room.resources));
         claims
@@ -24,7 +26,10 @@ impl ClusterDemand {
     }
 
     /// A stored setting takes precedence over the master's flag.
-    pub(in crate::core) fn new(stored: Option<&PreemptionRecord>, flag: Option<Duration>) -> Self {
+    pub(in crate::internal::core) fn new(
+        stored: Option<&PreemptionRecord>,
+        flag: Option<Duration>,
+    ) -> Self {
         Self {
             preempt_after: stored.map_or(flag, |record| record.after_ms.map(Duration::from_millis)),
             ..Self::default()
@@ -33,7 +38,10 @@ impl ClusterDemand {
 }
 
 impl ClusterDemand {
-    pub(in crate::core) fn demand_view(&self, view: PlanningView<'_>) -> allot::DemandView {
+    pub(in crate::internal::core) fn demand_view(
+        &self,
+        view: PlanningView<'_>,
+    ) -> allot::DemandView {
         let waiting = self.active_entries(view).map(|(id, role, entry)| {
             let reason = self.wait_reason(view, id, role, entry);
             allot::WaitingView {
@@ -58,7 +66,7 @@ impl ClusterDemand {
     }
 
     /// Returns the record to persist, and the message to publish.
-    pub(in crate::core) fn operator_set_preemption(
+    pub(in crate::internal::core) fn operator_set_preemption(
         &mut self,
         request: allot::SetPreemptionRequest,
     ) -> Result<(PreemptionRecord, String), MasterRequestError> {

@@ -9,10 +9,10 @@ use allotment_proto::{allot, convert, mesos};
 use allotment_types::{AgentId, FrameworkId, Role, Timestamp};
 
 use super::{ClusterDemand, PlanningView};
-use crate::core::agents::agent::{AgentState, MasterAgent};
-use crate::core::io::MasterRequestError;
-use crate::core::operator::maintenance::Activity;
-use crate::core::tables::ClusterTables;
+use crate::internal::core::agents::agent::{AgentState, MasterAgent};
+use crate::internal::core::io::MasterRequestError;
+use crate::internal::core::operator::maintenance::Activity;
+use crate::internal::core::tables::ClusterTables;
 
 /// How long the pools outlast their controller. This covers its failover.
 const POOL_RETENTION: Duration = Duration::from_secs(60);
@@ -56,7 +56,7 @@ impl AgentPools {
 
 impl ClusterDemand {
     /// Whether frameworks need plans even while there are no agents.
-    pub(in crate::core) const fn has_had_pools(&self) -> bool {
+    pub(in crate::internal::core) const fn has_had_pools(&self) -> bool {
         self.pools.synced_at.is_some()
     }
 }
@@ -106,7 +106,7 @@ pub(super) fn is_empty(agent: &MasterAgent) -> bool {
 
 impl ClusterDemand {
     /// Takes the pools and notes out of a request. Returns whether a round is needed.
-    pub(in crate::core) fn sync_pools(
+    pub(in crate::internal::core) fn sync_pools(
         &mut self,
         now: Timestamp,
         request: &mut allot::SyncPoolsRequest,
@@ -136,7 +136,7 @@ impl ClusterDemand {
     }
 
     /// The unmet demand and the pools' agents, for the controller.
-    pub(in crate::core) fn pools_response(
+    pub(in crate::internal::core) fn pools_response(
         &self,
         view: PlanningView<'_>,
     ) -> allot::SyncPoolsResponse {
@@ -203,7 +203,7 @@ impl ClusterDemand {
 }
 
 /// The agents that the controller asks to deactivate, and that qualify.
-pub(in crate::core) fn agents_to_deactivate(
+pub(in crate::internal::core) fn agents_to_deactivate(
     cluster: ClusterTables<'_>,
     request: &allot::SyncPoolsRequest,
 ) -> BTreeSet<AgentId> {
@@ -220,7 +220,7 @@ pub(in crate::core) fn agents_to_deactivate(
 }
 
 /// The agents that the controller asks to remove, and that are disconnected or silent.
-pub(in crate::core) fn agents_to_remove(
+pub(in crate::internal::core) fn agents_to_remove(
     cluster: ClusterTables<'_>,
     request: &allot::SyncPoolsRequest,
 ) -> BTreeSet<AgentId> {

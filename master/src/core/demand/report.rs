@@ -11,8 +11,8 @@ use prost::Message;
 
 use super::statement::ENTRIES_MAX;
 use super::{ClusterDemand, PlanningView};
-use crate::core::io::ConnId;
-use crate::core::offers::{OfferBatches, offer_to_wire};
+use crate::internal::core::io::ConnId;
+use crate::internal::core::offers::{OfferBatches, offer_to_wire};
 
 /// The minimum time between two lists of reasons for one framework.
 const REASONS_INTERVAL: Duration = Duration::from_millis(200);
@@ -45,28 +45,28 @@ impl AgentCatalog {
 
 impl ClusterDemand {
     /// A weight, a quota or a usage limit changed.
-    pub(in crate::core) fn on_roles_changed(&mut self) {
+    pub(in crate::internal::core) fn on_roles_changed(&mut self) {
         self.frameworks
             .values_mut()
             .for_each(|framework_demand| framework_demand.has_current_roles = false);
     }
 
     /// Whether a framework has stated that its tasks without policy labels are services.
-    pub(in crate::core) fn protects_unlabelled(&self, id: &FrameworkId) -> bool {
+    pub(in crate::internal::core) fn protects_unlabelled(&self, id: &FrameworkId) -> bool {
         self.frameworks
             .get(id)
             .is_some_and(|it| it.protect_unlabelled)
     }
 
     /// Whether a framework has yet to learn of such a change.
-    pub(in crate::core) fn has_unreported_roles(&self) -> bool {
+    pub(in crate::internal::core) fn has_unreported_roles(&self) -> bool {
         (self.frameworks.values()).any(|it| it.receives_plans && !it.has_current_roles)
     }
 }
 
 impl ClusterDemand {
     /// Adds the plan changes to this round's events. Returns whether another round is needed.
-    pub(in crate::core) fn report_plan(
+    pub(in crate::internal::core) fn report_plan(
         &mut self,
         view: PlanningView<'_>,
         roles: impl Fn() -> ConfiguredRoles,
@@ -223,7 +223,7 @@ impl ClusterDemand {
 }
 
 /// Adds the first report to SUBSCRIBED, in both versions, if the allocation module supports planning.
-pub(in crate::core) fn attach_first_report(
+pub(in crate::internal::core) fn attach_first_report(
     event: &mut scheduler::Event,
     allocator: &dyn Allocator,
     roles: impl Fn() -> ConfiguredRoles,

@@ -17,7 +17,7 @@ use super::plan::{QuotaBlock, QuotaLedger};
 use super::pools::{PoolAgentModel, is_empty, membership};
 use super::statement::{WaitingShape, WaitingUnits};
 use super::{ClusterDemand, DemandEntry, PlanningView, quota_charge};
-use crate::core::agents::agent::MasterAgent;
+use crate::internal::core::agents::agent::MasterAgent;
 
 /// After this many tries of a task on an agent, further entries wait for a later call.
 const WORK_MAX: usize = 500_000;

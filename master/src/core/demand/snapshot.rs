@@ -12,8 +12,8 @@ use super::plan::{
 };
 use super::summary::ClusterSummary;
 use super::{ClusterDemand, DemandEntry, FrameworkDemand, PlanningView, quota_charge};
-use crate::core::agents::agent::MasterAgent;
-use crate::core::tables::ClusterTables;
+use crate::internal::core::agents::agent::MasterAgent;
+use crate::internal::core::tables::ClusterTables;
 
 /// The policy of a task without labels.
 static UNLABELLED: TaskPolicy = TaskPolicy {
@@ -38,7 +38,7 @@ pub(super) fn takes_offers(view: PlanningView<'_>, id: &FrameworkId, role: &Role
 
 impl ClusterDemand {
     /// A task on this agent has a new state, or is to be killed.
-    pub(in crate::core) fn on_task_changed(&mut self, agent: &AgentId) {
+    pub(in crate::internal::core) fn on_task_changed(&mut self, agent: &AgentId) {
         self.summary.invalidate(agent);
     }
 

@@ -16,8 +16,8 @@ use allotment_types::{AgentId, Ranges, ResourceName, Resources, Role, TaskId, Ti
 use super::devices::with_devices;
 use super::error::{DemandEntryError, DemandStatementError};
 use super::summary::MainAmounts;
-use crate::core::agents::gpus::gpus_of;
-use crate::core::text::truncated;
+use crate::internal::core::agents::gpus::gpus_of;
+use crate::internal::core::text::truncated;
 
 /// The most entries of one statement. Every plan visits each of them.
 pub(super) const ENTRIES_MAX: u32 = 10_000;

@@ -14,10 +14,10 @@ use super::devices::without_devices;
 use super::plan::HostOccupant;
 use super::snapshot::OccupantSource;
 use super::totals::{Change, OccupantTotals};
-use crate::core::agents::agent::MasterAgent;
-use crate::core::agents::gpus::gpus_of;
-use crate::core::tables::ClusterTables;
-use crate::core::tasks::task::MasterTask;
+use crate::internal::core::agents::agent::MasterAgent;
+use crate::internal::core::agents::gpus::gpus_of;
+use crate::internal::core::tables::ClusterTables;
+use crate::internal::core::tasks::task::MasterTask;
 
 /// The cores, memory and GPUs of a bundle, over all lots. They rule out most agents at little cost.
 #[derive(Debug, Clone, Copy, Default)]

@@ -4,7 +4,7 @@ use allotment_proto::{allot, convert, mesos};
 
 use super::DemandStatementError;
 use super::*;
-use crate::core::tables::fixture::{ClusterFixture, cpus};
+use crate::internal::core::tables::fixture::{ClusterFixture, cpus};
 
 /// The demand component and its inputs.
 struct DemandFixture {

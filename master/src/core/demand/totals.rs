@@ -7,7 +7,7 @@ use allotment_types::{AgentId, FrameworkId, Resources, Role};
 
 use super::quota_charge;
 use super::summary::{AgentSummary, OccupantClass};
-use crate::core::tally::ScalarTotals;
+use crate::internal::core::tally::ScalarTotals;
 
 /// Whether a summary enters the totals or leaves them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,11 +4,12 @@
 //! tasks, and `operations` handles resource conversions.
 
 use allotment_allocator::{Grant, Recovery};
-use allotment_proto::allot::master_message::Message;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message;
 use allotment_proto::mesos::offer::{Operation, operation};
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{OperationState, TaskState};
-use allotment_proto::{allot, convert, mesos, policy, scheduler};
+use allotment_proto::{convert, mesos, policy, scheduler};
 use allotment_types::{AgentId, FrameworkId, Resources, Role};
 
 use super::super::MasterCore;

@@ -1,9 +1,10 @@
 //! Receives the calls of frameworks, and handles the simple ones.
 
 use allotment_allocator::{Demand, PendingTasks};
-use allotment_proto::allot::master_message::Message;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message;
 use allotment_proto::scheduler::call::{self, Type};
-use allotment_proto::{allot, mesos, scheduler};
+use allotment_proto::{mesos, scheduler};
 use allotment_types::{AgentId, FrameworkId, Role, TaskId};
 use std::collections::BTreeSet;
 

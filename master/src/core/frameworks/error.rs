@@ -4,12 +4,12 @@ use allotment_types::{AgentId, ExecutorId, FrameworkId, IdError, TaskId};
 
 use super::framework::FrameworkInfoError;
 use super::requirements::OfferRequirementError;
-use crate::core::demand::DemandStatementError;
-use crate::core::network::error::{ReadinessReportError, ZoneDeclarationError};
+use crate::internal::core::demand::DemandStatementError;
+use crate::internal::core::network::error::{ReadinessReportError, ZoneDeclarationError};
 
 /// Why the master rejected a subscribed framework's call.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::core) enum SchedulerCallError {
+pub(in crate::internal::core) enum SchedulerCallError {
     #[error("the {call} call has no body")]
     MissingBody { call: &'static str },
     #[error("this stream already belongs to framework {id}; subscribe on a new one")]

@@ -21,8 +21,17 @@ const BATCH_MAX: usize = 100;
 const BATCH_BYTES: usize = 512 * 1024;
 
 /// A stored value, whose key is `PREFIX` followed by a name.
-pub(super) trait StoredNetworkValue: Message + Default {
+pub(crate) trait StoredNetworkValue: Message + Default {
     const PREFIX: &'static str;
+
+    fn to_stored(&self) -> Bytes {
+        self.encode_to_vec().into()
+    }
+
+    /// `None` if the value is unreadable.
+    fn from_stored(value: &[u8]) -> Option<Self> {
+        Self::decode(value).ok()
+    }
 }
 
 /// An agent's report and subnet, keyed by agent id.
@@ -137,7 +146,7 @@ pub(super) fn load<T: StoredNetworkValue>(
     stored: &StoreNamespace,
 ) -> impl Iterator<Item = (&str, T)> {
     stored.iter().filter_map(|(key, entry)| {
-        Some((key.strip_prefix(T::PREFIX)?, T::decode(&*entry.value).ok()?))
+        Some((key.strip_prefix(T::PREFIX)?, T::from_stored(&entry.value)?))
     })
 }
 
@@ -148,7 +157,7 @@ pub(super) struct PendingNetworkWrites(BTreeMap<String, Option<Bytes>>);
 impl PendingNetworkWrites {
     /// `None` deletes the value.
     pub(super) fn put<T: StoredNetworkValue>(&mut self, name: &str, value: Option<&T>) {
-        let value = value.map(|value| value.encode_to_vec().into());
+        let value = value.map(T::to_stored);
         self.0.insert(format!("{}{name}", T::PREFIX), value);
     }
 

@@ -10,7 +10,7 @@ use super::labels::{FrontendPort, TASKS};
 
 /// Why a task's service or VIP label is invalid.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::core) enum ServiceLabelError {
+pub(in crate::internal::core) enum ServiceLabelError {
     #[error("the task has aliases or published ports, but no service; add the label {SERVICE}")]
     MissingService,
     #[error(
@@ -44,7 +44,7 @@ pub(in crate::core) enum ServiceLabelError {
 
 /// Why a framework cannot use a domain, or a name in it.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::core) enum FrameworkDomainError {
+pub(in crate::internal::core) enum FrameworkDomainError {
     #[error(
         "its framework's name is reserved, or has no ASCII letter or digit; rename the \
          framework"
@@ -61,7 +61,7 @@ pub(in crate::core) enum FrameworkDomainError {
 
 /// Why a task cannot join a service or use one of its ports.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::core) enum ServiceClaimError {
+pub(in crate::internal::core) enum ServiceClaimError {
     #[error(
         "port {port} is already published by the declared service {holder}; choose another \
          port, or remove it from that service"
@@ -105,7 +105,7 @@ pub(in crate::core) enum ServiceClaimError {
 
 /// Why a service did not get a virtual IP.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::core) enum VipAssignmentError {
+pub(in crate::internal::core) enum VipAssignmentError {
     #[error(
         "virtual IP {address} is outside the configured ranges; use /NAME:PORT, or start the \
          masters with --network-literal-vip-range {address}/32"
@@ -122,7 +122,7 @@ pub(in crate::core) enum VipAssignmentError {
 
 /// Why a framework's readiness report was rejected.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::core) enum ReadinessReportError {
+pub(in crate::internal::core) enum ReadinessReportError {
     #[error("`readiness` has {count} task ids; send at most {limit} in one call")]
     TooManyTasks { count: usize, limit: usize },
     #[error("`readiness`: {error}")]
@@ -131,7 +131,7 @@ pub(in crate::core) enum ReadinessReportError {
 
 /// Why a defined service gets no name.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::core) enum ServiceDefinitionError {
+pub(in crate::internal::core) enum ServiceDefinitionError {
     #[error(transparent)]
     Limit(#[from] ServiceClaimError),
     #[error(transparent)]
@@ -140,7 +140,7 @@ pub(in crate::core) enum ServiceDefinitionError {
 
 /// Why agents cannot listen on a published port.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::core) enum PortClashError {
+pub(in crate::internal::core) enum PortClashError {
     #[error("port {port} is used by the {name} framework; publish another port")]
     Component {
         port: FrontendPort,
@@ -162,7 +162,7 @@ pub(in crate::core) enum PortClashError {
 
 /// Why a task cannot publish its ports.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::core) enum PublishPortsError {
+pub(in crate::internal::core) enum PublishPortsError {
     #[error(transparent)]
     Label(#[from] ServiceLabelError),
     #[error(transparent)]
@@ -175,7 +175,7 @@ pub(in crate::core) enum PublishPortsError {
 
 /// Why a framework's DNS zone or virtual IP range is invalid.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::core) enum ZoneDeclarationError {
+pub(in crate::internal::core) enum ZoneDeclarationError {
     #[error("the zone {name:?} is invalid; use a DNS name in lower case, such as cluster.local")]
     InvalidName { name: String },
     #[error("the zone {name} overlaps the cluster's own zone {built_in}; choose another")]
@@ -195,7 +195,7 @@ pub(in crate::core) enum ZoneDeclarationError {
 
 /// Why a declared service was rejected.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::core) enum DeclaredServiceError {
+pub(in crate::internal::core) enum DeclaredServiceError {
     #[error("the endpoint {address} is not a routable address; use the address of another host")]
     LocalAddress { address: std::net::Ipv4Addr },
     #[error(

@@ -18,7 +18,7 @@ const PUBLISHED_MAX: usize = 64;
 
 /// A port that clients connect to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
-pub(in crate::core) struct FrontendPort {
+pub(in crate::internal::core) struct FrontendPort {
     /// Whether the port is open on every agent. Otherwise it is on its service's virtual IP.
     #[prost(bool, required, tag = "1")]
     pub(super) is_published: bool,

@@ -76,6 +76,7 @@ use declared::Declarations;
 use domains::Domains;
 pub use durable::NAMESPACE;
 use durable::PendingNetworkWrites;
+pub(crate) use durable::StoredNetworkValue;
 use feed::NetworkTableFeed;
 use ingress::IngressState;
 pub(super) use labels::value as label_value;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use allotment_proto::mesos;
 
 use super::*;
-use crate::core::tables::fixture::ClusterFixture;
+use crate::internal::core::tables::fixture::ClusterFixture;
 
 const MASTER_PORT: u32 = 5050;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use allotment_types::{AgentId, Fixed, Resources, Timestamp};
 
-use crate::core::text::format_resources_brief;
+use crate::internal::core::text::format_resources_brief;
 
 /// The minimum interval between two events of one framework and outcome: frequent enough to follow
 /// by eye, and at most fifty events a second.

@@ -11,8 +11,8 @@ use std::time::Duration;
 use allotment_types::ExponentialBackoff;
 use allotment_types::{AgentId, Timestamp};
 
-use crate::core::tables::ClusterTables;
-use crate::core::text::{LISTED_NAMES_MAX, format_span};
+use crate::internal::core::tables::ClusterTables;
+use crate::internal::core::text::{LISTED_NAMES_MAX, format_span};
 
 /// The maximum backoff: a framework that is repaired without a restart should not wait a day for
 /// offers.

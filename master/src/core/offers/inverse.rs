@@ -11,9 +11,9 @@ use allotment_proto::{allot, mesos, scheduler};
 use allotment_types::{AgentId, FrameworkId, Timestamp};
 
 use super::OfferTracker;
-use crate::core::agents::agent::MasterAgent;
-use crate::core::output::empty_event;
-use crate::core::tables::ClusterTables;
+use crate::internal::core::agents::agent::MasterAgent;
+use crate::internal::core::output::empty_event;
+use crate::internal::core::tables::ClusterTables;
 
 /// A framework's decision on an inverse offer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

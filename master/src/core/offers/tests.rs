@@ -5,7 +5,7 @@ use allotment_types::Role;
 
 use super::events::{OfferOutcome, PendingOfferEvents};
 use super::*;
-use crate::core::tables::fixture::{ClusterFixture, cpus};
+use crate::internal::core::tables::fixture::{ClusterFixture, cpus};
 
 /// Offers one CPU at the cluster's current time, and returns the offer's number.
 fn offer_one_cpu(

@@ -15,11 +15,11 @@ use allotment_types::{FrameworkId, Role};
 use bytes::Bytes;
 use prost::Message as _;
 
-use crate::core::frameworks::accept::AcceptedResources;
-use crate::core::output::EventSubject;
-use crate::core::store::RegistryKvStore;
-use crate::core::text::truncated;
-use crate::core::{MasterCore, MasterReply, MasterRequest, MasterRequestError};
+use crate::internal::core::frameworks::accept::AcceptedResources;
+use crate::internal::core::output::EventSubject;
+use crate::internal::core::store::RegistryKvStore;
+use crate::internal::core::text::truncated;
+use crate::internal::core::{MasterCore, MasterReply, MasterRequest, MasterRequestError};
 
 pub(crate) const NAMESPACE: &str = "allotment/limits";
 const KEY: &str = "all";
@@ -148,7 +148,7 @@ fn decode(value: Option<&Bytes>) -> UsageLimits {
     limits.unwrap_or_default()
 }
 
-pub(in crate::core) fn restore(store: &RegistryKvStore) -> UsageLimits {
+pub(in crate::internal::core) fn restore(store: &RegistryKvStore) -> UsageLimits {
     decode(store.entries(NAMESPACE).get(KEY).map(|it| &it.value))
 }
 
@@ -164,7 +164,7 @@ fn changes<'a, T: PartialEq>(
 
 impl MasterCore {
     /// Performs a commit of [`StoredLimits`].
-    pub(in crate::core) fn commit_limits(
+    pub(in crate::internal::core) fn commit_limits(
         &mut self,
         request: allot::StoreCommitRequest,
     ) -> Result<u64, MasterRequestError> {
@@ -197,7 +197,7 @@ impl MasterCore {
 
     /// Makes a task, or the tasks of a group, end at their role's longest run time. The limit thus
     /// also holds for frameworks that do not know of it.
-    pub(in crate::core) fn limit_run_time(
+    pub(in crate::internal::core) fn limit_run_time(
         &self,
         framework: &FrameworkId,
         accepted: &AcceptedResources,

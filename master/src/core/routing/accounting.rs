@@ -1,16 +1,16 @@
 //! Commits the accounting's batches to the store, and acknowledges agents' reports.
 
-use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message;
 use allotment_types::AgentId;
 
-use crate::core::accounting::{NAMESPACE, ReportingAgent, UsageSelection};
-use crate::core::output::EventSubject;
-use crate::core::timers::MasterTimer;
-use crate::core::{ConnId, MasterCore, MasterRequestError};
+use crate::internal::core::accounting::{NAMESPACE, ReportingAgent, UsageSelection};
+use crate::internal::core::output::EventSubject;
+use crate::internal::core::timers::MasterTimer;
+use crate::internal::core::{ConnId, MasterCore, MasterRequestError};
 
 impl MasterCore {
-    pub(in crate::core) fn on_usage_report(
+    pub(in crate::internal::core) fn on_usage_report(
         &mut self,
         conn: ConnId,
         agent: &AgentId,
@@ -28,7 +28,7 @@ impl MasterCore {
         }
     }
 
-    pub(in crate::core) fn commit_usage(&mut self) {
+    pub(in crate::internal::core) fn commit_usage(&mut self) {
         let stored = self.store.entries(NAMESPACE);
         let Some(commit) = self.accounting.take_commit(self.out.now, stored) else {
             return;
@@ -45,7 +45,7 @@ impl MasterCore {
         }
     }
 
-    pub(in crate::core) fn acknowledge_usage(&mut self) {
+    pub(in crate::internal::core) fn acknowledge_usage(&mut self) {
         let (reports, next) = self.accounting.take_acknowledgements(self.out.now);
         if let Some(at) = next {
             self.timers.set(at, MasterTimer::UsageAcknowledgements);
@@ -58,7 +58,7 @@ impl MasterCore {
         }
     }
 
-    pub(in crate::core) fn select_usage(
+    pub(in crate::internal::core) fn select_usage(
         &self,
         request: allot::GetUsageRequest,
     ) -> Result<UsageSelection, MasterRequestError> {

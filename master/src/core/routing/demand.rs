@@ -7,15 +7,15 @@ use allotment_proto::plan::{ConfiguredRoles, PlanVersion, RoleDemand};
 use allotment_proto::{allot, scheduler};
 use allotment_types::{AgentId, ExecutorId, FrameworkId, Role, TaskId};
 
-use crate::core::demand::DemandStatementError;
-use crate::core::demand::{self, PlanningView, PreemptionVictim};
-use crate::core::offers::OfferBatches;
-use crate::core::operator::shares::RoleWeightsAndQuotas;
-use crate::core::output::EventSubject;
-use crate::core::registry::RegistryRecord;
-use crate::core::tables::ClusterTables;
-use crate::core::tasks::task::PendingTaskKill;
-use crate::core::{MasterCore, MasterRequestError, MesosOperatorCommand};
+use crate::internal::core::demand::DemandStatementError;
+use crate::internal::core::demand::{self, PlanningView, PreemptionVictim};
+use crate::internal::core::offers::OfferBatches;
+use crate::internal::core::operator::shares::RoleWeightsAndQuotas;
+use crate::internal::core::output::EventSubject;
+use crate::internal::core::registry::RegistryRecord;
+use crate::internal::core::tables::ClusterTables;
+use crate::internal::core::tasks::task::PendingTaskKill;
+use crate::internal::core::{MasterCore, MasterRequestError, MesosOperatorCommand};
 
 /// Builds a [`PlanningView`]. Unlike a method, a macro leaves `demand` free to be borrowed mutably.
 macro_rules! planning_view {
@@ -32,13 +32,13 @@ macro_rules! planning_view {
 }
 
 impl MasterCore {
-    pub(in crate::core) fn planning_view(&self) -> PlanningView<'_> {
+    pub(in crate::internal::core) fn planning_view(&self) -> PlanningView<'_> {
         planning_view!(self)
     }
 
     /// Handles a REQUEST with a demand statement, in which a framework lists its waiting tasks. An
     /// invalid statement changes nothing.
-    pub(in crate::core) fn on_demand_statement(
+    pub(in crate::internal::core) fn on_demand_statement(
         &mut self,
         id: &FrameworkId,
         statement: (RoleDemand, PlanVersion),
@@ -59,7 +59,7 @@ impl MasterCore {
         Ok(())
     }
 
-    pub(in crate::core) fn record_bundles(
+    pub(in crate::internal::core) fn record_bundles(
         &mut self,
         id: &FrameworkId,
         role: &Role,
@@ -73,14 +73,18 @@ impl MasterCore {
         self.offers.request_round();
     }
 
-    pub(in crate::core) fn forget_demand(&mut self, id: &FrameworkId) {
+    pub(in crate::internal::core) fn forget_demand(&mut self, id: &FrameworkId) {
         if self.demand.forget_demand(&mut *self.allocator, id) {
             self.offers.request_round();
         }
     }
 
     /// Lets the planner keep the room that a task has just released.
-    pub(in crate::core) fn keep_released_room(&mut self, id: &FrameworkId, task_id: &TaskId) {
+    pub(in crate::internal::core) fn keep_released_room(
+        &mut self,
+        id: &FrameworkId,
+        task_id: &TaskId,
+    ) {
         let framework = self.frameworks.get(id).filter(|it| !it.is_removed());
         if let Some(task) = framework.and_then(|it| it.tasks.get(task_id))
             && self.allocator.plan_settings().is_some()
@@ -91,7 +95,7 @@ impl MasterCore {
     }
 
     /// The same for the default executor of a task group.
-    pub(in crate::core) fn keep_room_of_executor(
+    pub(in crate::internal::core) fn keep_room_of_executor(
         &mut self,
         agent: &AgentId,
         executor: &ExecutorId,
@@ -108,7 +112,7 @@ impl MasterCore {
     }
 
     /// Plans ahead of an allocation round.
-    pub(in crate::core) fn plan_round(&mut self, outgoing: &mut OfferBatches) {
+    pub(in crate::internal::core) fn plan_round(&mut self, outgoing: &mut OfferBatches) {
         if self.demand.begin_plan(planning_view!(self)) {
             self.store_kept_rooms();
             self.allocator.advance_share_policy(self.out.now);
@@ -126,7 +130,7 @@ impl MasterCore {
     }
 
     /// Replaces those allocations of a round that the planner has divided, or that services need.
-    pub(in crate::core) fn enforce_division(
+    pub(in crate::internal::core) fn enforce_division(
         &mut self,
         allocations: &mut Vec<Allocation>,
         outgoing: &mut OfferBatches,
@@ -223,12 +227,12 @@ impl MasterCore {
         }
     }
 
-    pub(in crate::core) fn attach_first_report(&self, event: &mut scheduler::Event) {
+    pub(in crate::internal::core) fn attach_first_report(&self, event: &mut scheduler::Event) {
         let roles = || configured_roles(&self.shares, self.store.teams(), &self.limits);
         demand::attach_first_report(event, &*self.allocator, roles);
     }
 
-    pub(in crate::core) fn report_plan(&mut self, outgoing: &mut OfferBatches) {
+    pub(in crate::internal::core) fn report_plan(&mut self, outgoing: &mut OfferBatches) {
         let roles = || configured_roles(&self.shares, self.store.teams(), &self.limits);
         if self
             .demand
@@ -238,7 +242,7 @@ impl MasterCore {
         }
     }
 
-    pub(in crate::core) fn sync_pools(
+    pub(in crate::internal::core) fn sync_pools(
         &mut self,
         mut request: allot::SyncPoolsRequest,
     ) -> Result<allot::SyncPoolsResponse, MasterRequestError> {
@@ -255,7 +259,7 @@ impl MasterCore {
         Ok(self.demand.pools_response(self.planning_view()))
     }
 
-    pub(in crate::core) fn operator_set_preemption(
+    pub(in crate::internal::core) fn operator_set_preemption(
         &mut self,
         request: allot::SetPreemptionRequest,
     ) -> Result<allot::DemandView, MasterRequestError> {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use allotment_types::gpus::is_fraction;
 use allotment_types::{AgentId, Fixed, FrameworkId, Role, TaskId};
 
-use crate::core::MasterCore;
-use crate::core::agents::gpus::{GpuShare, GpusTaken, gpus_of};
+use crate::internal::core::MasterCore;
+use crate::internal::core::agents::gpus::{GpuShare, GpusTaken, gpus_of};
 
 impl MasterCore {
     /// The team whose tasks share GPUs with those of `role`: its top role, if that is a team or has a
     /// weight or quota. All other roles form one group, whose name is empty.
-    pub(in crate::core) fn gpu_team(&self, role: &Role) -> Arc<str> {
+    pub(in crate::internal::core) fn gpu_team(&self, role: &Role) -> Arc<str> {
         fn top(role: &Role) -> &str {
             role.as_str().split('/').next().unwrap_or_default()
         }
@@ -22,7 +22,7 @@ impl MasterCore {
     }
 
     /// Checks that the agent's devices hold a launch, and chooses the device of a fraction.
-    pub(in crate::core) fn assign_gpus(
+    pub(in crate::internal::core) fn assign_gpus(
         &self,
         agent: &AgentId,
         role: &Role,
@@ -38,7 +38,7 @@ impl MasterCore {
     }
 
     /// Records the shared device of a task that its agent reported.
-    pub(in crate::core) fn restore_gpu_share(
+    pub(in crate::internal::core) fn restore_gpu_share(
         &mut self,
         id: &FrameworkId,
         task_id: &TaskId,

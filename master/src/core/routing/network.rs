@@ -1,16 +1,15 @@
 //! Calls the network, and carries out its actions and store commits.
 
-use allotment_proto::allot::NetworkInterest;
-use allotment_routes::wire::ServiceDefinition;
+use allotment_routes::internal::wire::ServiceDefinition;
 
-use crate::core::network::{MasterNetworkState, NetworkAction, PROBLEM_EVENT};
-use crate::core::output::EventSubject;
-use crate::core::tables::ClusterTables;
-use crate::core::{ConnId, MasterCore};
+use crate::internal::core::network::{MasterNetworkState, NetworkAction, PROBLEM_EVENT};
+use crate::internal::core::output::EventSubject;
+use crate::internal::core::tables::ClusterTables;
+use crate::internal::core::{ConnId, MasterCore};
 
 impl MasterCore {
     /// Runs `update` on the network, then carries out the actions that it queued.
-    pub(in crate::core) fn update_network<T>(
+    pub(in crate::internal::core) fn update_network<T>(
         &mut self,
         update: impl FnOnce(&mut MasterNetworkState, ClusterTables<'_>) -> T,
     ) -> T {
@@ -20,16 +19,6 @@ impl MasterCore {
             self.perform_network_action(action);
         }
         result
-    }
-
-    /// An agent has changed the endpoints that it follows. The answer is an effect of the step at
-    /// [`Self::next_deadline`].
-    pub fn on_network_interest(&mut self, conn: ConnId, interest: &NetworkInterest) {
-        if let Some(Some(session)) = self.agent_conns.get(&conn) {
-            let cluster = ClusterTables::new(self.out.now, &self.agents, &self.frameworks);
-            self.network
-                .on_network_interest(cluster, &session.agent, interest);
-        }
     }
 
     /// How many agents get only the endpoints that they use.
@@ -67,7 +56,7 @@ impl MasterCore {
         }
     }
 
-    pub(in crate::core) fn recover_network(&mut self) {
+    pub(in crate::internal::core) fn recover_network(&mut self) {
         let hostname = self.config.info.hostname.clone();
         self.update_network(|network, cluster| {
             network.recover_network(cluster, hostname.as_deref())
@@ -75,21 +64,21 @@ impl MasterCore {
         self.apply_network_changes();
     }
 
-    pub(in crate::core) fn run_due_network_work(&mut self) {
+    pub(in crate::internal::core) fn run_due_network_work(&mut self) {
         self.update_network(MasterNetworkState::run_due_network_work);
         self.apply_network_changes();
         self.update_network(MasterNetworkState::flush_network);
         self.update_network(MasterNetworkState::send_due_kills);
     }
 
-    pub(in crate::core) fn on_network_report_overdue(&mut self, conn: ConnId) {
-        if let Some(Some(session)) = self.agent_conns.get(&conn) {
-            self.network.on_network_report_overdue(&session.agent);
+    pub(in crate::internal::core) fn on_network_report_overdue(&mut self, conn: ConnId) {
+        if let Some(agent) = self.agent_on(conn).cloned() {
+            self.network.on_network_report_overdue(&agent);
         }
     }
 
     /// Updates the state derived from this step's changes, and persists it.
-    pub(in crate::core) fn apply_network_changes(&mut self) {
+    pub(in crate::internal::core) fn apply_network_changes(&mut self) {
         self.update_network(MasterNetworkState::apply_network_changes);
         self.commit_network();
         self.update_network(MasterNetworkState::report_declared);

@@ -8,22 +8,24 @@ use allotment_types::{
     AgentId, FrameworkId, Ranges, ResourceName, ResourceValue, Resources, Timestamp,
 };
 
-use crate::core::MasterCore;
-use crate::core::offers::events::OfferOutcome;
-use crate::core::offers::inverse::{InverseOfferDecision, InverseOfferResponse};
-use crate::core::offers::{FrameworkOfferBatch, OfferBatches, OutstandingOffer, refuse_for};
-use crate::core::output::{EventSubject, empty_event};
-use crate::core::timers::MasterTimer;
+use crate::internal::core::MasterCore;
+use crate::internal::core::offers::events::OfferOutcome;
+use crate::internal::core::offers::inverse::{InverseOfferDecision, InverseOfferResponse};
+use crate::internal::core::offers::{
+    FrameworkOfferBatch, OfferBatches, OutstandingOffer, refuse_for,
+};
+use crate::internal::core::output::{EventSubject, empty_event};
+use crate::internal::core::timers::MasterTimer;
 
 impl MasterCore {
     /// Rounds run only while there are frameworks, and agents to offer or roles to report.
-    pub(in crate::core) fn can_offer(&self) -> bool {
+    pub(in crate::internal::core) fn can_offer(&self) -> bool {
         let has_supply = !self.agent_conns.is_empty() || self.demand.has_had_pools();
         (has_supply || self.demand.has_unreported_roles()) && !self.framework_conns.is_empty()
     }
 
     /// When the next allocation round is due.
-    pub(in crate::core) fn next_round(&self) -> Option<Timestamp> {
+    pub(in crate::internal::core) fn next_round(&self) -> Option<Timestamp> {
         if !self.can_offer() {
             return None;
         }
@@ -38,7 +40,7 @@ impl MasterCore {
     }
 
     /// Runs an allocation round and sends the resulting offers, in one OFFERS event per framework.
-    pub(in crate::core) fn allocate(&mut self) {
+    pub(in crate::internal::core) fn allocate(&mut self) {
         let now = self.out.now;
         let due = self.next_round();
         let is_planned = self.offers.follows_only_declines() && self.demand.is_plan_fresh(now);
@@ -65,7 +67,7 @@ impl MasterCore {
     }
 
     /// Records an allocation as an offer, and returns its number.
-    pub(in crate::core) fn make_offer(
+    pub(in crate::internal::core) fn make_offer(
         &mut self,
         allocation: Allocation,
         is_earmarked: bool,
@@ -123,7 +125,10 @@ impl MasterCore {
 
     /// Removes an outstanding offer. The caller must recover or use its resources, which now have
     /// no holder.
-    pub(in crate::core) fn take_offer(&mut self, number: u64) -> Option<OutstandingOffer> {
+    pub(in crate::internal::core) fn take_offer(
+        &mut self,
+        number: u64,
+    ) -> Option<OutstandingOffer> {
         let offer = self.offers.take(number)?;
         if let Some(agent) = self.agents.get_mut(&offer.agent) {
             agent.offers.remove(&number);
@@ -140,7 +145,7 @@ impl MasterCore {
     }
 
     /// Returns resources to the allocator.
-    pub(in crate::core) fn recover_resources(
+    pub(in crate::internal::core) fn recover_resources(
         &mut self,
         agent: &AgentId,
         grant: &Grant,
@@ -155,14 +160,14 @@ impl MasterCore {
     }
 
     /// Withdraws an offer without notifying its framework.
-    pub(in crate::core) fn withdraw_offer(&mut self, number: u64) {
+    pub(in crate::internal::core) fn withdraw_offer(&mut self, number: u64) {
         if let Some(offer) = self.take_offer(number) {
             self.recover_resources(&offer.agent, &offer.grant, Recovery::Rescinded);
         }
     }
 
     /// Rescinds an offer and notifies its framework.
-    pub(in crate::core) fn rescind_offer(&mut self, number: u64) {
+    pub(in crate::internal::core) fn rescind_offer(&mut self, number: u64) {
         self.demand.keep_room(number);
         let Some(offer) = self.take_offer(number) else {
             return;
@@ -184,7 +189,7 @@ impl MasterCore {
     }
 
     /// Sends a framework the RESCIND event for an offer.
-    pub(in crate::core) fn send_rescind(&mut self, framework: &FrameworkId, number: u64) {
+    pub(in crate::internal::core) fn send_rescind(&mut self, framework: &FrameworkId, number: u64) {
         let framework = self.frameworks.get(framework);
         if let Some(conn) = framework.and_then(|f| f.conn()) {
             self.out
@@ -192,14 +197,17 @@ impl MasterCore {
         }
     }
 
-    pub(in crate::core) fn rescind_offers_of_agent(&mut self, agent: &AgentId) {
+    pub(in crate::internal::core) fn rescind_offers_of_agent(&mut self, agent: &AgentId) {
         let numbers = self.agents.get(agent).map(|a| a.offers.clone());
         for number in numbers.unwrap_or_default() {
             self.rescind_offer(number);
         }
     }
 
-    pub(in crate::core) fn withdraw_offers_of_framework(&mut self, framework: &FrameworkId) {
+    pub(in crate::internal::core) fn withdraw_offers_of_framework(
+        &mut self,
+        framework: &FrameworkId,
+    ) {
         let numbers = self.frameworks.get(framework).map(|f| f.offers.clone());
         for number in numbers.unwrap_or_default() {
             self.withdraw_offer(number);
@@ -208,7 +216,7 @@ impl MasterCore {
 
     /// Rescinds the offers that have timed out, and filters their resources for the framework's
     /// backoff period.
-    pub(in crate::core) fn expire_offers(&mut self) {
+    pub(in crate::internal::core) fn expire_offers(&mut self) {
         let now = self.out.now;
         while let Some(number) = self.offers.first_expired(now) {
             self.out.counters.offers_expired += 1;
@@ -234,7 +242,7 @@ impl MasterCore {
         }
     }
 
-    pub(in crate::core) fn on_offer_response(&mut self, id: &FrameworkId) {
+    pub(in crate::internal::core) fn on_offer_response(&mut self, id: &FrameworkId) {
         if let Some(framework) = self.frameworks.get_mut(id) {
             framework.expiry_backoffs.reset();
             framework.used_last_offer = false;
@@ -242,7 +250,7 @@ impl MasterCore {
     }
 
     /// Records the outcome of `n_offers` offers of one agent, and schedules its event.
-    pub(in crate::core) fn record_offer_outcome(
+    pub(in crate::internal::core) fn record_offer_outcome(
         &mut self,
         framework: &FrameworkId,
         agent: &AgentId,
@@ -263,7 +271,7 @@ impl MasterCore {
         }
     }
 
-    pub(in crate::core) fn on_offer_events_due(&mut self, id: &FrameworkId) {
+    pub(in crate::internal::core) fn on_offer_events_due(&mut self, id: &FrameworkId) {
         let now = self.out.now;
         let Some(framework) = self.frameworks.get_mut(id) else {
             return;
@@ -303,7 +311,7 @@ impl MasterCore {
 
     /// Handles ACCEPT_INVERSE_OFFERS and DECLINE_INVERSE_OFFERS. Unknown inverse offers were
     /// rescinded while the response was in flight.
-    pub(in crate::core) fn on_inverse_answer(
+    pub(in crate::internal::core) fn on_inverse_answer(
         &mut self,
         id: &FrameworkId,
         offers: &[mesos::OfferId],
@@ -343,7 +351,7 @@ impl MasterCore {
 
     /// Rescinds an agent's inverse offers, because its maintenance was cancelled or the agent is
     /// gone.
-    pub(in crate::core) fn rescind_inverse_offers_of_agent(&mut self, agent: &AgentId) {
+    pub(in crate::internal::core) fn rescind_inverse_offers_of_agent(&mut self, agent: &AgentId) {
         for (number, (framework, _)) in self.offers.remove_inverse(|_, a| a == agent) {
             self.allocator.answer_inverse(agent, &framework, None);
             if let Some(conn) = self.frameworks.get(&framework).and_then(|f| f.conn()) {
@@ -355,7 +363,10 @@ impl MasterCore {
 
     /// Withdraws a disconnected framework's inverse offers. They are sent again when it
     /// resubscribes.
-    pub(in crate::core) fn withdraw_inverse_offers_of_framework(&mut self, id: &FrameworkId) {
+    pub(in crate::internal::core) fn withdraw_inverse_offers_of_framework(
+        &mut self,
+        id: &FrameworkId,
+    ) {
         for (_, (_, agent)) in self.offers.remove_inverse(|framework, _| framework == id) {
             self.allocator.answer_inverse(&agent, id, None);
         }

@@ -3,12 +3,12 @@
 use allotment_proto::allot;
 
 use crate::access;
-use crate::core::registry::{RegistryRecord, StoreRecord};
-use crate::core::{MasterCore, MasterRequestError};
+use crate::internal::core::registry::{RegistryRecord, StoreRecord};
+use crate::internal::core::{MasterCore, MasterRequestError};
 
 impl MasterCore {
     /// Commits and notifies watchers. Returns the version of the written keys.
-    pub(in crate::core) fn on_store_commit(
+    pub(in crate::internal::core) fn on_store_commit(
         &mut self,
         request: allot::StoreCommitRequest,
     ) -> Result<u64, MasterRequestError> {
@@ -20,7 +20,7 @@ impl MasterCore {
     }
 
     /// Deletes the keys whose leases were not renewed.
-    pub(in crate::core) fn expire_leases(&mut self) {
+    pub(in crate::internal::core) fn expire_leases(&mut self) {
         for deletion in self.store.expire(self.out.now) {
             self.on_store_changed(deletion);
         }

@@ -133,11 +133,3 @@ pub enum MasterStateChange {
     /// A framework was torn down or timed out.
     FrameworkRemoved(Box<MasterFrameworkRow>),
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{
-    LeaderConnectionState as Link, MasterAgentRow as AgentRow, MasterFrameworkRow as FrameworkRow,
-    MasterStateChange as Change, MasterStateCursor as Cursor, MasterStatePage as State,
-    MasterStateParts as Parts, MasterTaskRow as TaskRow,
-};

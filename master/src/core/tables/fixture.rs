@@ -9,27 +9,29 @@ use allotment_proto::{convert, details, mesos};
 use allotment_types::{AgentId, FrameworkId, Resources, Role, TaskId, Timestamp};
 
 use super::ClusterTables;
-use crate::core::agents::agent::{AgentState, MasterAgent};
-use crate::core::frameworks::framework::{FrameworkState, MasterFramework, ValidatedFrameworkInfo};
-use crate::core::indexed_map::IndexedMap;
-use crate::core::io::ConnId;
-use crate::core::offers::{OfferTiming, OfferTracker};
-use crate::core::tasks::task::MasterTask;
+use crate::internal::core::agents::agent::{AgentState, MasterAgent};
+use crate::internal::core::frameworks::framework::{
+    FrameworkState, MasterFramework, ValidatedFrameworkInfo,
+};
+use crate::internal::core::indexed_map::IndexedMap;
+use crate::internal::core::io::ConnId;
+use crate::internal::core::offers::{OfferTiming, OfferTracker};
+use crate::internal::core::tasks::task::MasterTask;
 
 /// One registered agent with 4 CPUs, and one connected framework in the role `*`.
 #[derive(Debug)]
-pub(in crate::core) struct ClusterFixture {
-    pub(in crate::core) now: Timestamp,
-    pub(in crate::core) agent: AgentId,
-    pub(in crate::core) framework: FrameworkId,
+pub(in crate::internal::core) struct ClusterFixture {
+    pub(in crate::internal::core) now: Timestamp,
+    pub(in crate::internal::core) agent: AgentId,
+    pub(in crate::internal::core) framework: FrameworkId,
     agents: IndexedMap<AgentId, MasterAgent>,
     frameworks: BTreeMap<FrameworkId, MasterFramework>,
 }
 
 impl ClusterFixture {
-    pub(in crate::core) const AGENT_CONN: ConnId = ConnId(1);
+    pub(in crate::internal::core) const AGENT_CONN: ConnId = ConnId(1);
 
-    pub(in crate::core) fn new() -> Self {
+    pub(in crate::internal::core) fn new() -> Self {
         let since = Timestamp::from_secs(1000);
         let agent_id = AgentId::parse("a1").unwrap();
         let info = mesos::AgentInfo {
@@ -65,12 +67,12 @@ impl ClusterFixture {
         }
     }
 
-    pub(in crate::core) const fn tables(&self) -> ClusterTables<'_> {
+    pub(in crate::internal::core) const fn tables(&self) -> ClusterTables<'_> {
         ClusterTables::new(self.now, &self.agents, &self.frameworks)
     }
 
     /// An allocator that knows the agent and the framework.
-    pub(in crate::core) fn allocator(&self) -> Box<dyn Allocator> {
+    pub(in crate::internal::core) fn allocator(&self) -> Box<dyn Allocator> {
         let agent = self.agents.get(&self.agent).unwrap();
         let spec = AgentSpec {
             total: agent.capacity(),
@@ -88,7 +90,7 @@ impl ClusterFixture {
 
     /// An empty offers component of the master `m`. Offers expire after 300 s, and rounds are
     /// between 10 ms and 1 s apart.
-    pub(in crate::core) fn offers() -> OfferTracker {
+    pub(in crate::internal::core) fn offers() -> OfferTracker {
         let timing = OfferTiming {
             timeout: Duration::from_secs(300),
             coalesce: Duration::from_millis(10),
@@ -98,7 +100,7 @@ impl ClusterFixture {
     }
 
     /// A grant to the framework.
-    pub(in crate::core) fn grant(&self, resources: Resources) -> Grant {
+    pub(in crate::internal::core) fn grant(&self, resources: Resources) -> Grant {
         Grant {
             framework: self.framework.clone(),
             role: Role::star(),
@@ -107,7 +109,7 @@ impl ClusterFixture {
     }
 
     /// Adds a running task with one CPU.
-    pub(in crate::core) fn run(&mut self, info: &mesos::TaskInfo) -> TaskId {
+    pub(in crate::internal::core) fn run(&mut self, info: &mesos::TaskInfo) -> TaskId {
         let id = TaskId::try_from(&info.task_id).unwrap();
         let task = MasterTask {
             name: info.name.clone(),
@@ -139,6 +141,6 @@ impl ClusterFixture {
     }
 }
 
-pub(in crate::core) fn cpus(n: u32) -> Resources {
+pub(in crate::internal::core) fn cpus(n: u32) -> Resources {
     format!("cpus:{n}").parse().unwrap()
 }

@@ -1,10 +1,11 @@
 //! Handles status updates from agents and task termination.
 
 use allotment_allocator::{Grant, Recovery};
-use allotment_proto::allot::master_message::Message;
+use allotment_proto::convert;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{TaskState, TaskStatus};
-use allotment_proto::{allot, convert};
 use allotment_types::{AgentId, FrameworkId, TaskId};
 use bytes::Bytes;
 

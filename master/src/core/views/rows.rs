@@ -268,11 +268,3 @@ pub(in super::super) fn add_main_resources(sum: &mut MainResources, resources: &
         *sum = sum.saturating_add(amount);
     }
 }
-
-// Release 0.1.0 has these names.
-#[doc(hidden)]
-pub use self::{
-    ClusterSummary as Summary, CpuMemSize as Size, RUN_HISTORY_MAX as RUNS_KEPT,
-    TaskRunRecord as Run, UiAgentRow as AgentRow, UiFrameworkRow as FrameworkRow,
-    UiQuery as Survey, UiQueryReply as Surveyed, UiTaskRow as TaskRow,
-};

@@ -14,7 +14,7 @@ use super::failed_precondition;
 use super::gate::AuthenticatedCall;
 use crate::access::NAMESPACE;
 use crate::access::rotation::IssuedCertificate;
-use crate::core::{MasterReply, MasterRequest};
+use crate::internal::core::{MasterReply, MasterRequest};
 
 #[tonic::async_trait]
 impl Provisioning for AccessService {

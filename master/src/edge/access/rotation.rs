@@ -16,7 +16,7 @@ use super::failed_precondition;
 use crate::access::oidc::SESSION;
 use crate::access::rotation::{CertificateCensus, IssuedCertificate, PREFIX};
 use crate::access::{AccessControl, NAMESPACE};
-use crate::core::{MasterReply, MasterRequest};
+use crate::internal::core::{MasterReply, MasterRequest};
 
 /// How long another master has to confirm the current CA.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);

@@ -17,7 +17,7 @@ use super::AccessService;
 use super::failed_precondition;
 use super::gate::AuthenticatedCall;
 use crate::access::SECRETS_NAMESPACE;
-use crate::core::{MasterReply, MasterRequest};
+use crate::internal::core::{MasterReply, MasterRequest};
 
 /// The largest secret: it travels with each task that uses it.
 const VALUE_MAX: usize = 64 * 1024;

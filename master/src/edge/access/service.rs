@@ -26,7 +26,7 @@ use super::passwords::hash_password;
 use super::{Security, certificate_identity};
 use crate::access::change::{AccessChangeInputs, AccessChangeOutcome};
 use crate::access::{self, AccessControl};
-use crate::core::{MasterReply, MasterRequest};
+use crate::internal::core::{MasterReply, MasterRequest};
 
 /// The maximum number of host names and addresses in one certificate.
 const HOSTS_MAX: usize = 16;

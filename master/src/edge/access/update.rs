@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 use super::super::grpc::{CoreService, reply_mismatch};
 use super::PublishedAccessTable;
 use crate::access::{AccessControl, KEY, NAMESPACE};
-use crate::core::{MasterReply, MasterRequest};
+use crate::internal::core::{MasterReply, MasterRequest};
 
 /// The maximum number of attempts for a change that conflicts with concurrent changes.
 const ATTEMPTS_MAX: usize = 20;

@@ -1,8 +1,8 @@
 //! Checks a framework's permissions for its definitions, and encrypts the keys in them.
 
 use allotment_proto::scheduler;
-use allotment_routes::publisher::is_for_routes;
-use allotment_routes::wire::{CertificateSource, Route, ServiceDefinitions};
+use allotment_routes::internal::publisher::is_for_routes;
+use allotment_routes::internal::wire::{CertificateSource, Route, ServiceDefinitions};
 use allotment_security::{Caller, Denied, Object, Right};
 use bytes::Bytes;
 use prost::Message as _;

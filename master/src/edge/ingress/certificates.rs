@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use allotment_routes::route::ANY_HOST;
-use allotment_routes::wire::node_entry::Value;
-use allotment_routes::wire::{
+use allotment_routes::internal::wire::node_entry::Value;
+use allotment_routes::internal::wire::{
     CertificateView, HostCertificate, IngressSettings, ServedCertificate,
 };
+use allotment_routes::route::ANY_HOST;
 use allotment_security::Authority;
 use allotment_types::{ExponentialBackoff, Timestamp};
 use bytes::Bytes;
@@ -515,7 +515,7 @@ impl HostState {
 
 #[cfg(test)]
 mod tests {
-    use allotment_routes::wire::{AcmeSettings, IngressGroup};
+    use allotment_routes::internal::wire::{AcmeSettings, IngressGroup};
 
     use super::*;
 

@@ -24,8 +24,8 @@ use super::certificates::HostIssuer;
 use super::hub::IngressHub;
 use super::{IngressService, SharedHub};
 use crate::access::SECRETS_NAMESPACE;
-use crate::core::network::NAMESPACE;
-use crate::core::network::ingress::stored::WATCHED_PREFIX;
+use crate::internal::core::network::NAMESPACE;
+use crate::internal::core::network::ingress::stored::WATCHED_PREFIX;
 
 const ORDERS_MAX: usize = 4;
 const RESTART_DELAY: Duration = Duration::from_millis(100);

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_routes::wire::node_entry::Value;
-use allotment_routes::wire::{NodeEntry, NodeReport, NodeSettings, NodeUpdate};
+use allotment_routes::internal::timeout_entry;
+use allotment_routes::internal::wire::node_entry::Value;
+use allotment_routes::internal::wire::{NodeEntry, NodeReport, NodeSettings, NodeUpdate};
 use prost::Message as _;
 
 use super::super::outbox::PeerOutbox;
@@ -32,6 +33,7 @@ pub(super) struct NodeStream {
 impl NodeStream {
     /// An outbox that overflows ends its stream, and the agent opens another.
     pub(super) fn send(&self, update: NodeUpdate) {
+        let update = timeout_entry::outgoing(update);
         let len = update.encoded_len();
         let _ = self.outbox.push(update, len);
     }

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use allotment_proto::allot::SecretRecord;
-use allotment_routes::team_of;
-use allotment_routes::wire::node_entry::Value;
-use allotment_routes::wire::service_definitions::Keys;
-use allotment_routes::wire::{
+use allotment_routes::internal::wire::node_entry::Value;
+use allotment_routes::internal::wire::service_definitions::Keys;
+use allotment_routes::internal::wire::{
     AccessLogRequest, CertificateSource, DefinitionTraffic, IngressSettings, LogQuery, NodeReport,
     NodeSettings, NodeUpdate, PublishedRoutes,
 };
+use allotment_routes::team_of;
 use allotment_security::sealed::Seal;
 use allotment_security::{Caller, Object, Right};
 use allotment_types::Timestamp;
@@ -26,7 +26,8 @@ use super::feed::{self, NodeFeed};
 use super::pem::{CertificateError, HeldCertificate};
 use super::traffic::TrafficTotals;
 use super::view::can_view;
-use crate::core::network::ingress::stored::{
+use crate::internal::core::network::StoredNetworkValue as _;
+use crate::internal::core::network::ingress::stored::{
     NODE_PREFIX, ROUTES_PREFIX, SETTINGS_KEY, StoredNode, StoredRoutes,
 };
 
@@ -87,7 +88,7 @@ impl IngressHub {
         } else if key.starts_with(ROUTES_PREFIX) {
             self.set_routes(
                 key,
-                value.and_then(|value| StoredRoutes::decode(value).ok()),
+                value.and_then(|value| StoredRoutes::from_stored(&value)),
                 seal,
             );
         }

@@ -22,12 +22,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use allotment_routes::PREVIEW_METADATA;
-use allotment_routes::route::ROUTES_MAX;
-use allotment_routes::wire::ingress_server::{Ingress, IngressServer};
-use allotment_routes::wire::{
+use allotment_routes::internal::timeout_entry;
+use allotment_routes::internal::wire::ingress_server::{Ingress, IngressServer};
+use allotment_routes::internal::wire::{
     AccessLog, AccessLogRequest, ConfigureIngressRequest, GetIngressRequest, IngressSettings,
     IngressView, NodeReport, NodeUpdate, ServiceDefinition,
 };
+use allotment_routes::route::ROUTES_MAX;
 use allotment_security::{Caller, Object, PrincipalKind, Right};
 use futures_util::future::join_all;
 use prometheus_client::registry::Registry;
@@ -42,7 +43,7 @@ use super::driver::{CoreLoopEvent, query_loop};
 use super::grpc::reply_mismatch;
 use super::masters::not_leading;
 use super::outbox::{OutboxLimits, OutboxStream, outbox};
-use crate::core::{MasterReply, MasterRequest};
+use crate::internal::core::{MasterReply, MasterRequest};
 pub(super) use admission::admit_definitions;
 use hub::IngressHub;
 
@@ -182,7 +183,8 @@ impl Ingress for IngressService {
             let definition = encoded
                 .to_bytes()
                 .ok()
-                .and_then(|it| ServiceDefinition::decode(it).ok());
+                .and_then(|it| ServiceDefinition::decode(it).ok())
+                .map(timeout_entry::incoming);
             let definition = definition
                 .filter(|it| it.routes.len() <= ROUTES_MAX && view::can_view(&call.caller, it))
                 .ok_or_else(|| {

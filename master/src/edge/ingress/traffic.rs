@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use allotment_routes::wire::RouteTraffic;
+use allotment_routes::internal::wire::RouteTraffic;
 use allotment_routes::{LATENCY_BOUNDS, team_of};
 use allotment_security::Caller;
 use allotment_types::Timestamp;
@@ -17,7 +17,7 @@ use super::super::http::number;
 use super::super::role_metrics::{Labelled, label};
 use super::hub::IngressHub;
 use super::view::can_view;
-use crate::core::network::ingress::stored::StoredRoutes;
+use crate::internal::core::network::ingress::stored::StoredRoutes;
 
 #[derive(Debug, Default)]
 pub(super) struct TrafficTotals {

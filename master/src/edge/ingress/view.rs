@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use allotment_routes::explain::covers;
-use allotment_routes::team_of;
-use allotment_routes::wire::{
+use allotment_routes::internal::wire::{
     GetIngressRequest, IngressNodeView, IngressView, RouteView, ServiceDefinition,
 };
+use allotment_routes::team_of;
 use allotment_security::{Caller, Object, Right};
 
 use super::hub::IngressHub;

@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use super::super::access::gate::AuthenticatedCall;
 use super::super::operator::{parent_scope, reserved_for};
 use super::{MesosApi, failure, messages};
-use crate::core::{MasterRequest, MesosOperatorCommand};
+use crate::internal::core::{MasterRequest, MesosOperatorCommand};
 
 /// Applies a change, and returns Mesos' status code for its success.
 pub(super) async fn apply(

@@ -21,7 +21,7 @@ use super::super::driver::CoreLoopEvent;
 use super::super::outbox::{OutboxLimits, outbox};
 use super::state::{can_view_framework, can_view_task};
 use super::{MesosApi, messages};
-use crate::core::state::{MasterStateChange, MasterStateParts};
+use crate::internal::core::state::{MasterStateChange, MasterStateParts};
 
 /// About how many bytes a change keeps in memory while it waits for a subscriber.
 pub(in super::super) fn size_of_change(change: &MasterStateChange) -> usize {

@@ -16,7 +16,7 @@ use super::super::access::gate::AuthenticatedCall;
 use super::super::http::leader_redirect;
 use super::legacy_state::{self as render, TaskQuery};
 use super::{MesosApi, changes, messages, metrics, operator};
-use crate::core::state::{MasterStatePage, MasterStateParts};
+use crate::internal::core::state::{MasterStatePage, MasterStateParts};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) enum LegacyEndpoint {

@@ -10,7 +10,7 @@ use allotment_proto::mesos::{Flag, MasterInfo, TaskState};
 use allotment_types::{Resources, Timestamp};
 
 use super::messages::{self, AGENT_CAPABILITIES, grouped, is_active, is_registered, items_of};
-use crate::core::state::{
+use crate::internal::core::state::{
     ExecutorRow, LeaderConnectionState, MasterAgentRow, MasterFrameworkRow, MasterStatePage,
     MasterTaskRow, OfferRow, TaskList,
 };

@@ -16,7 +16,7 @@ use allotment_proto::{MESOS_VERSION, json, mesos};
 use prost::encoding::{WireType, encode_key, encode_varint, message};
 use prost::{Message, Name};
 
-use crate::core::state::{
+use crate::internal::core::state::{
     LeaderConnectionState, MasterAgentRow, MasterFrameworkRow, MasterStatePage, MasterTaskRow,
     OfferRow, TaskList,
 };

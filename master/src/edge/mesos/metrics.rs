@@ -16,7 +16,7 @@ use super::super::replica::ToReplica;
 use super::super::timings::Statistics;
 use super::super::{clock, data_dir};
 use super::{MesosApi, failure, messages};
-use crate::core::{self, ActivityCounts, MasterReply, MasterRequest};
+use crate::internal::core::{self, ActivityCounts, MasterReply, MasterRequest};
 
 /// Mesos' names for the counts of calls.
 const CALLS: [(&str, Type); 12] = [

@@ -14,8 +14,8 @@ use http::{Method, StatusCode};
 use super::super::access::gate::AuthenticatedCall;
 use super::super::grpc::reply_mismatch;
 use super::{MesosApi, changes, events, failure, messages, metrics};
-use crate::core::state::{MasterStatePage, MasterStateParts};
-use crate::core::{MasterReply, MasterRequest};
+use crate::internal::core::state::{MasterStatePage, MasterStateParts};
+use crate::internal::core::{MasterReply, MasterRequest};
 
 /// Decodes a call of the operator API, and serves it as a read, a subscription or a change.
 pub(super) async fn serve(

@@ -22,8 +22,8 @@ use super::super::grpc::{reply_mismatch, stopping};
 use super::super::outbox::OutboxProbe;
 use super::super::schedulers::SchedulerConnection;
 use super::{MesosApi, calls, failure, set_mesos_version, unavailable};
-use crate::core::state::LeaderConnectionState;
-use crate::core::{MasterInput, MasterReply, MasterRequest};
+use crate::internal::core::state::LeaderConnectionState;
+use crate::internal::core::{MasterInput, MasterReply, MasterRequest};
 
 const STREAM_ID: &str = "mesos-stream-id";
 

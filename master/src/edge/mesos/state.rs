@@ -13,11 +13,11 @@ use tonic::Status;
 use super::super::access::gate::AuthenticatedCall;
 use super::super::grpc::reply_mismatch;
 use super::{MesosApi, failure, set_mesos_version, unavailable};
-use crate::core::state::{
+use crate::internal::core::state::{
     MasterFrameworkRow, MasterStateCursor, MasterStatePage, MasterStateParts, MasterTaskRow,
     StateQuery,
 };
-use crate::core::{MasterReply, MasterRequest};
+use crate::internal::core::{MasterReply, MasterRequest};
 
 pub(super) fn can_view_role(caller: &Caller, role: &str) -> bool {
     caller.can(Right::View, Object::Role(role))

@@ -30,9 +30,9 @@ use super::claims::MembershipClaim;
 use super::clock::MasterClock;
 use super::data_dir::{MasterDataDir, MemberDiskState, RegistryError};
 use crate::access::{AccessControl, KEY, NAMESPACE};
-use crate::core::REREGISTRATIONS_PER_SEC;
-use crate::core::registry::{MasterRegistry, RegistryRecord};
-use crate::replica::{RegistryReplica, ReplicaEffect, ReplicaInput, entry};
+use crate::internal::core::REREGISTRATIONS_PER_SEC;
+use crate::internal::core::registry::{MasterRegistry, RegistryRecord};
+use crate::internal::replica::{RegistryReplica, ReplicaEffect, ReplicaInput, entry};
 pub(super) use peers::{
     ADDRESS, ANSWERS, CLUSTER, FROM, MasterCredentials, MasterTransport, SECRET, TO, connect,
 };

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tracing::{info, warn};
 
 use super::{ReplicaLoop, connect};
-use crate::replica::entry;
+use crate::internal::replica::entry;
 
 /// The response to a master that joined.
 #[derive(Debug, Clone)]

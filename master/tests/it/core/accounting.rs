@@ -1,10 +1,12 @@
 //! Usage reports are recorded exactly once, summed by period and expired.
 
-use allotment_master::core::accounting::NAMESPACE;
-use allotment_master::core::{MasterInput, MasterReply, MasterRequest, MasterRequestError};
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message;
-use allotment_proto::allot::{
+use allotment_master::internal::core::accounting::NAMESPACE;
+use allotment_master::internal::core::{
+    MasterInput, MasterReply, MasterRequest, MasterRequestError,
+};
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message;
+use allotment_proto::internal::allot::{
     GetUsageRequest, UsageAccount, UsageAmounts, UsageLine, UsageRecorded, UsageReport, UsageView,
 };
 use allotment_proto::mesos::TaskState;

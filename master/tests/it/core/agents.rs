@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
+use allotment_proto::scheduler;
 use allotment_proto::scheduler::Event;
-use allotment_proto::{allot, scheduler};
 
 use crate::core::cluster::{
     CoreTestCluster, SECOND, TestAgentHandle, TestFrameworkHandle, offered_resources, record,

@@ -10,17 +10,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use allotment_allocator::{AllocatorSettings, Drf};
-use allotment_master::core::registry::{MasterRegistry, StoreRecord};
-use allotment_master::core::{
+use allotment_master::internal::core::registry::{MasterRegistry, StoreRecord};
+use allotment_master::internal::core::{
     ConnId, CoreConfig, CoreRequestId, DetectionConfig, MasterCore, MasterEffect, MasterInput,
     MasterReply, MasterRequest, MasterRequestError, NetworkConfig,
 };
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message;
+use allotment_proto::convert;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message;
 use allotment_proto::mesos;
 use allotment_proto::mesos::framework_info::capability;
 use allotment_proto::scheduler::{Call, Event, call, event};
-use allotment_proto::{allot, convert};
 use allotment_types::{Effects, Resources, Timestamp};
 
 pub(crate) use agents::record;

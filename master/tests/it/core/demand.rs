@@ -1,7 +1,7 @@
 //! Demand statements on the wire. The shipped frameworks are tested against the planner in the
 //! simulator.
 
-use allotment_master::core::{MasterReply, MasterRequest};
+use allotment_master::internal::core::{MasterReply, MasterRequest};
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::scheduler::call::Type;
 use allotment_proto::{allot, convert};
@@ -121,7 +121,8 @@ fn a_framework_without_demand_for_fractions_is_offered_whole_devices() {
     });
     c.suppresses(&plain);
     let mut registration = crate::core::cluster::register("a", "cpus:8; mem:4096; gpus:3");
-    registration.agent.features = vec![allotment_proto::features::GPU_SHARES_NUMBER];
+    registration.agent.features =
+        vec![allotment_proto::internal::allot::AgentFeature::GpuShares.into()];
     let agent = c.registers(registration).unwrap();
     send_demand(&mut c, &sharing, vec![entry("cpus:1; gpus:0.6")]);
     let offer = offers(&mut c, &sharing).remove(0);

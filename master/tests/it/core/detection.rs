@@ -1,8 +1,8 @@
 //! Fast failure detection, partitions, and agents with a full disk.
 
-use allotment_master::core::{MasterInput, MasterReply, MasterRequest};
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::{self, HostReport};
+use allotment_master::internal::core::{MasterInput, MasterReply, MasterRequest};
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::{self, HostReport};
 use allotment_proto::mesos::TaskState;
 
 use crate::core::cluster::{CoreTestCluster, SECOND, TestAgentHandle, register, task};

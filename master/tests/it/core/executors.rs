@@ -1,15 +1,16 @@
 //! Executors that tasks share: they start with the first task and hold resources until they exit.
 //! Also messages and task groups.
 
-use allotment_master::core::{MasterReply, MasterRequest};
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message;
+use allotment_master::internal::core::{MasterReply, MasterRequest};
+use allotment_proto::convert;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message;
 use allotment_proto::mesos::executor_info::Type;
 use allotment_proto::mesos::offer::{Operation, operation};
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::scheduler::{call, event};
-use allotment_proto::{allot, convert};
 
 use crate::core::cluster::{
     CoreTestCluster, SECOND, TestAgentHandle, TestFrameworkHandle, call_of, launch, record,

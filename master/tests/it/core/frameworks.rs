@@ -1,6 +1,6 @@
 //! Frameworks subscribe, resubscribe and leave.
 
-use allotment_master::core::MasterRequest;
+use allotment_master::internal::core::MasterRequest;
 use allotment_proto::allot;
 use allotment_proto::mesos::TaskState;
 use allotment_proto::scheduler::call;
@@ -264,7 +264,7 @@ fn an_id_of_a_lost_registry_is_accepted_with_its_tasks() {
     let t = task("t", &offer, "cpus:1; mem:32");
     c.accepts(&fw, &offer, vec![t.clone()]);
     c.launched(&agent);
-    c.registry = allotment_master::core::registry::MasterRegistry::default();
+    c.registry = allotment_master::internal::core::registry::MasterRegistry::default();
     c.master_restarts();
     let agent = c.reregisters(
         &agent,
@@ -319,11 +319,13 @@ fn a_second_subscribe_on_one_stream_is_refused_and_changes_nothing() {
 fn a_stream_must_begin_with_subscribe_and_soon() {
     let mut c = CoreTestCluster::new();
     let conn = c.conn();
-    c.step(allotment_master::core::MasterInput::FrameworkOpened { conn });
-    c.step(allotment_master::core::MasterInput::FrameworkCall {
-        conn,
-        call: call_of(call::Type::Revive),
-    });
+    c.step(allotment_master::internal::core::MasterInput::FrameworkOpened { conn });
+    c.step(
+        allotment_master::internal::core::MasterInput::FrameworkCall {
+            conn,
+            call: call_of(call::Type::Revive),
+        },
+    );
     assert!(c.closed(conn).contains("SUBSCRIBE"));
     let early = crate::core::cluster::TestFrameworkHandle {
         conn,
@@ -332,7 +334,7 @@ fn a_stream_must_begin_with_subscribe_and_soon() {
     };
     c.error(&early);
     let conn = c.conn();
-    c.step(allotment_master::core::MasterInput::FrameworkOpened { conn });
+    c.step(allotment_master::internal::core::MasterInput::FrameworkOpened { conn });
     c.pass(16 * SECOND, &[]);
     assert!(c.closed(conn).contains("15 s"));
 }
@@ -342,13 +344,13 @@ fn heartbeats_come_every_fifteen_seconds() {
     let mut c = CoreTestCluster::new();
     let fw = c.framework("web");
     c.now = c.now + 15 * SECOND;
-    c.step(allotment_master::core::MasterInput::Tick);
+    c.step(allotment_master::internal::core::MasterInput::Tick);
     let beat = c.receives(&fw);
     assert_eq!(
         beat.r#type(),
         allotment_proto::scheduler::event::Type::Heartbeat
     );
-    c.step(allotment_master::core::MasterInput::Tick);
+    c.step(allotment_master::internal::core::MasterInput::Tick);
     c.receives_nothing(&fw);
 }
 

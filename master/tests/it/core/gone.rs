@@ -1,8 +1,8 @@
 //! Agents that do not respond, and agents that are removed because they never will.
 
-use allotment_master::core::{MasterRequest, MasterRequestError};
-use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message;
+use allotment_master::internal::core::{MasterRequest, MasterRequestError};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message;
 use allotment_proto::mesos::{self, TaskState};
 
 use crate::core::cluster::{
@@ -21,7 +21,8 @@ fn running(c: &mut CoreTestCluster) -> (TestAgentHandle, TestFrameworkHandle, me
 }
 
 fn state(c: &mut CoreTestCluster) -> Vec<String> {
-    let Ok(allotment_master::core::MasterReply::Agents(agents)) = c.ask(MasterRequest::ListAgents)
+    let Ok(allotment_master::internal::core::MasterReply::Agents(agents)) =
+        c.ask(MasterRequest::ListAgents)
     else {
         panic!("no agents");
     };

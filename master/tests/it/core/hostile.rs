@@ -1,8 +1,9 @@
 //! Peers that send false data, maliciously or by mistake, do not harm the cluster.
 
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::convert;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::mesos::{self, TaskState};
-use allotment_proto::{allot, convert};
 
 use crate::core::cluster::{
     CoreTestCluster, TestAgentHandle, TestFrameworkHandle, info, record, register, resources, task,

@@ -1,10 +1,11 @@
 //! Tasks with large descriptions: those that fit into a message are launched, and the others are
 //! rejected.
 
-use allotment_proto::allot::master_message::Message;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
-use allotment_proto::{MESSAGE_LEN_MAX, TASK_LEN_MAX, allot};
+use allotment_proto::{MESSAGE_LEN_MAX, TASK_LEN_MAX};
 use prost::Message as _;
 
 use crate::core::cluster::{CoreTestCluster, launch, task};

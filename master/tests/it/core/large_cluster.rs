@@ -1,6 +1,6 @@
 //! The planner's rules for clusters of more than 256 agents.
 
-use allotment_master::core::{MasterReply, MasterRequest};
+use allotment_master::internal::core::{MasterReply, MasterRequest};
 use allotment_proto::allot;
 use allotment_proto::allot::set_agent_request::Activity;
 use allotment_proto::mesos::TaskState;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_master::core::MasterRequest;
+use allotment_master::internal::core::MasterRequest;
 use allotment_proto::allot;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_types::Timestamp;

@@ -1,10 +1,11 @@
 //! Agents with a declared lifetime.
 
-use allotment_master::core::MasterRequest;
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_master::internal::core::MasterRequest;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
-use allotment_proto::{allot, policy};
+use allotment_proto::policy;
 
 use crate::core::cluster::{
     CoreTestCluster, SECOND, TestAgentHandle, TestFrameworkHandle, register, task,

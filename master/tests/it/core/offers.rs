@@ -4,7 +4,7 @@ use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::task_status::Reason;
 
 use allotment_allocator::AllocatorSettings;
-use allotment_master::core::{MasterInput, MasterReply, MasterRequest};
+use allotment_master::internal::core::{MasterInput, MasterReply, MasterRequest};
 
 use crate::core::cluster::{CoreTestCluster, SECOND, launch, offered_resources, resources, task};
 

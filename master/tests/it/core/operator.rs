@@ -1,6 +1,6 @@
 //! Operators' views and commands.
 
-use allotment_master::core::{MasterReply, MasterRequest, MasterRequestError};
+use allotment_master::internal::core::{MasterReply, MasterRequest, MasterRequestError};
 use allotment_proto::allot;
 use allotment_proto::mesos::TaskState;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_master::core::{MasterReply, MasterRequest};
+use allotment_master::internal::core::{MasterReply, MasterRequest};
 use allotment_proto::allot::set_agent_request::Activity;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};

@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use allotment_master::core::MasterRequest;
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message;
+use allotment_master::internal::core::MasterRequest;
+use allotment_proto::convert;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::scheduler::{Event, call, event};
-use allotment_proto::{allot, convert};
 use allotment_types::Resources;
 use proptest::prelude::*;
 

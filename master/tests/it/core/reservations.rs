@@ -1,11 +1,12 @@
 //! Reservations and volumes: their creation by frameworks and operators, and their persistence.
 
-use allotment_master::core::{MasterReply, MasterRequest, MasterRequestError};
-use allotment_proto::allot::master_message::Message;
+use allotment_master::internal::core::{MasterReply, MasterRequest, MasterRequestError};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message;
 use allotment_proto::mesos::framework_info::{Capability, capability};
 use allotment_proto::mesos::offer::{Operation, operation};
 use allotment_proto::mesos::{OperationState, TaskState};
-use allotment_proto::{allot, convert, mesos};
+use allotment_proto::{convert, mesos};
 use allotment_types::{Resources, Role};
 
 use crate::core::cluster::{

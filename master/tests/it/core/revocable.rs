@@ -1,9 +1,10 @@
 //! Revocable cores from agents that oversubscribe.
 
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::convert;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::mesos::framework_info::{Capability, capability};
 use allotment_proto::mesos::{self, TaskState};
-use allotment_proto::{allot, convert};
 use allotment_types::{Fixed, Resources};
 
 use crate::core::cluster::{

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_master::core::{MasterReply, MasterRequest, MasterRequestError};
+use allotment_master::internal::core::{MasterReply, MasterRequest, MasterRequestError};
 use allotment_proto::allot::set_agent_request::Activity;
 use allotment_proto::mesos::TaskState;
 use allotment_proto::scheduler::attribute_constraint::{Predicate, Selector, predicate, selector};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_master::core::{MasterReply, MasterRequest, MasterRequestError};
+use allotment_master::internal::core::{MasterReply, MasterRequest, MasterRequestError};
 use allotment_proto::allot;
 
 use crate::core::cluster::{CoreTestCluster, SECOND};

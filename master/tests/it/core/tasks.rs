@@ -1,6 +1,6 @@
 //! Tasks: launch, status updates, kill, reconciliation and history.
 
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::scheduler::call;
@@ -79,7 +79,7 @@ fn repeated_updates_are_forwarded_and_free_nothing_twice() {
     let mut c = CoreTestCluster::new();
     let (agent, fw, _) = one_task(&mut c, "t");
     let sent = c.reports(&agent, &fw, "t", TaskState::TaskFinished);
-    let again = allotment_proto::allot::StatusUpdate {
+    let again = allotment_proto::internal::allot::StatusUpdate {
         framework_id: fw.info.id.clone().unwrap(),
         status: sent.clone(),
         latest_state: TaskState::TaskFinished.into(),
@@ -204,11 +204,11 @@ fn a_reconciled_end_says_how_the_task_ended() {
     c.status(&fw);
     status.set_state(TaskState::TaskFailed);
     status.uuid = Some(vec![9; 16].into());
-    status.exit = Some(allotment_proto::allot::TaskExit {
+    status.exit = Some(allotment_proto::internal::allot::TaskExit {
         code: Some(3),
         ..Default::default()
     });
-    let update = allotment_proto::allot::StatusUpdate {
+    let update = allotment_proto::internal::allot::StatusUpdate {
         framework_id: fw.info.id.clone().unwrap(),
         status,
         latest_state: TaskState::TaskFailed.into(),
@@ -449,7 +449,7 @@ fn a_wrapper_is_rejected_for_an_agent_that_would_ignore_it() {
 
 #[test]
 fn task_events_that_nobody_follows_are_no_effects_and_are_replayed_the_same() {
-    use allotment_master::core::{MasterReply, MasterRequest};
+    use allotment_master::internal::core::{MasterReply, MasterRequest};
     let run = |is_followed| {
         let mut c = CoreTestCluster::new();
         c.core.set_publishes_task_events(is_followed);
@@ -460,7 +460,7 @@ fn task_events_that_nobody_follows_are_no_effects_and_are_replayed_the_same() {
         c.launched(&agent);
         c.transitions(&agent, &fw, "t", TaskState::TaskRunning);
         c.transitions(&agent, &fw, "t", TaskState::TaskFinished);
-        let request = allotment_proto::allot::EventsRequest {
+        let request = allotment_proto::internal::allot::EventsRequest {
             replay: true,
             follow: None,
         };

@@ -1,10 +1,11 @@
 //! Calls and registrations of tens of megabytes.
 
-use allotment_proto::allot::master_message::Message;
+use allotment_proto::convert;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message;
 use allotment_proto::mesos::offer::{Operation, operation};
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::scheduler::{Call, call};
-use allotment_proto::{allot, convert};
 
 use super::{RawAgentStream, agent, channel, config, framework, registration, tasks};
 use allotment_master::start;

@@ -12,11 +12,12 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use allotment_master::{MasterConfig, MasterStartError, RunningMaster, start};
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message;
+use allotment_proto::convert;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::scheduler::{Call, Event, call, event};
-use allotment_proto::{allot, convert};
 use http::uri::PathAndQuery;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

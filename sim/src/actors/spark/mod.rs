@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::runtime::{Framework, Input, InputOf, Start};
 use allotment_framework_sdk::{Event, Task, TaskState};
-use allotment_master::core::registry::MasterRegistry;
+use allotment_master::internal::core::registry::MasterRegistry;
 use allotment_proto::allot::{StoreCommitRequest, StoreOperation};
 use allotment_spark::core::{
     SparkCore, SparkEffect, SparkRecord, SparkRequest, SparkRequestId, SparkResponse, request,

@@ -1,8 +1,8 @@
 //! One test for each recurring complaint about HyperQueue, Nomad's autoscaler, Kubernetes' cluster
 //! autoscaler and Karpenter.
 
-use allotment_batch::core as batch;
-use allotment_master::core::{MasterReply, MasterRequest};
+use allotment_batch::internal::core as batch;
+use allotment_master::internal::core::{MasterReply, MasterRequest};
 use allotment_pools::core::PoolSpec;
 use allotment_proto::allot;
 use serde_json::json;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::runtime::{Framework as _, Input, InputOf, Start};
 use allotment_framework_sdk::security::Caller;
-use allotment_master::core::{MasterReply, MasterRequest};
+use allotment_master::internal::core::{MasterReply, MasterRequest};
 use allotment_pools::core::view::PoolView;
 use allotment_pools::core::{
     self as pools, PoolSpec, PoolsCore, PoolsEffect, PoolsNotice, PoolsSettings,

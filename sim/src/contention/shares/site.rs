@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use allotment_allocator::{Allocator, Drf};
-use allotment_batch::core::framework::QueueRequest;
-use allotment_batch::core::job::JobKey;
-use allotment_batch::core::{QueueRecord, QueueReply, StoredQueue};
-use allotment_batch::submit::spec;
+use allotment_batch::internal::core::framework::QueueRequest;
+use allotment_batch::internal::core::job::JobKey;
+use allotment_batch::internal::core::{QueueRecord, QueueReply, StoredQueue};
+use allotment_batch::internal::submit::spec;
 use allotment_framework_sdk::plan::WaitReason;
 use allotment_framework_sdk::{Capability, Config};
-use allotment_proto::allot::SubmitJobsRequest;
+use allotment_proto::internal::allot::SubmitJobsRequest;
 use allotment_test_cluster::{
     Behavior, Fold, FrameworkHandle, LaunchedTask, MasterConfig, TestAgentSpec, TestCluster,
 };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use allotment_batch::core::{QueueCore, QueueEffect, QueueInput, QueueSettings};
+use allotment_batch::internal::core::{QueueCore, QueueEffect, QueueInput, QueueSettings};
 use allotment_services::ServicesConfig;
 use allotment_services::core::health::HealthProbeOutcome;
 use allotment_services::core::{ServicesCore, ServicesEffect, ServicesInput, ServicesSettings};

@@ -14,8 +14,8 @@ mod kubernetes;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use allotment_batch::core::framework::QueueRequest;
-use allotment_batch::core::{QueueRecord, QueueReply, StoredQueue};
+use allotment_batch::internal::core::framework::QueueRequest;
+use allotment_batch::internal::core::{QueueRecord, QueueReply, StoredQueue};
 use allotment_framework_sdk::runtime::RequestId;
 use allotment_framework_sdk::{Capability, Config};
 use allotment_services::core::ServicesStats;

@@ -1,7 +1,7 @@
 //! The cluster's own history, from the queue or from the output of `allot job history -o json`.
 
-pub use allotment_batch::client::history::HistoryJobRequest;
-use allotment_proto::allot::JobView;
+pub use allotment_batch::internal::client::history::HistoryJobRequest;
+use allotment_proto::internal::allot::JobView;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_functions::definition::{Definition, FunctionView, OPTIONS_TAG};
+use allotment_functions::internal::definition::{Definition, DefinitionFormat, FunctionView};
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use serde::de::DeserializeOwned;
@@ -47,6 +47,11 @@ impl FunctionsApi {
         self.request(Method::GET, path, None).await?.ok()?.json()
     }
 
+    async fn put(&self, path: &str, definition: &Definition) -> anyhow::Result<RestResponse> {
+        let body = serde_json::to_vec(definition)?.into();
+        self.request(Method::PUT, path, Some(body)).await
+    }
+
     /// Uploads the archive, if the code is new, and creates the function if it `is_new`, or else
     /// replaces it.
     pub(crate) async fn define(
@@ -72,32 +77,28 @@ impl FunctionsApi {
             .await?
             .ok()?;
         }
-        let body = serde_json::to_vec(definition)?.into();
-        let has_options = definition.tags.contains_key(OPTIONS_TAG);
-        let options = if has_options {
-            "&worker_options=true"
-        } else {
-            ""
-        };
-        let response = self
-            .request(
-                Method::PUT,
-                &format!("{name}?create={is_new}{options}"),
-                Some(body),
-            )
-            .await?;
-        // Only the rejection of an unknown parameter is not JSON.
-        if has_options
-            && response.status == StatusCode::BAD_REQUEST
-            && response.json::<serde_json::Value>().is_err()
-        {
-            anyhow::bail!(
-                "the functions framework at {} is too old for executors, and for maps with images, \
-                 GPUs, constraints or Python environments; upgrade it",
-                self.url
-            );
+        let path = format!("{name}?create={is_new}");
+        if !definition.needs_worker_options() {
+            return self.put(&path, definition).await?.ok()?.json();
         }
-        response.ok()?.json()
+        for (format, parameter) in DefinitionFormat::OFFERED {
+            let mut definition = definition.clone();
+            format.write(&mut definition);
+            let response = self
+                .put(&format!("{path}&{parameter}"), &definition)
+                .await?;
+            // Only the rejection of an unknown parameter is not JSON.
+            if response.status != StatusCode::BAD_REQUEST
+                || response.json::<serde_json::Value>().is_ok()
+            {
+                return response.ok()?.json();
+            }
+        }
+        anyhow::bail!(
+            "the functions framework at {} is too old for executors, and for maps with images, \
+             GPUs, constraints or Python environments; upgrade it",
+            self.url
+        )
     }
 
     /// Deletes the function of a map or an executor that has ended.

@@ -1,7 +1,7 @@
 //! The flags that say where the workers of a map or an executor run.
 
 use allotment_framework_sdk::wants::Constraint;
-use allotment_functions::definition::WorkerOptions;
+use allotment_functions::internal::definition::WorkerOptions;
 use allotment_types::Fixed;
 
 use crate::workload;
@@ -9,7 +9,7 @@ use crate::workload;
 #[derive(Debug, clap::Args)]
 pub(crate) struct WorkerPlacementArgs {
     /// Give each worker this many GPUs, or a fraction of one such as 0.25 [default: none]
-    #[arg(long, value_name = "N", value_parser = allotment_batch::submit::values::gpus, allow_negative_numbers = true)]
+    #[arg(long, value_name = "N", value_parser = allotment_batch::internal::submit::values::gpus, allow_negative_numbers = true)]
     gpus: Option<Fixed>,
     /// Run the commands in this container image, without its entrypoint [default: on the agent]
     #[arg(long, value_name = "NAME", value_parser = workload::image)]

@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use allotment_functions::definition::{Code, Definition};
+use allotment_functions::archive;
+use allotment_functions::internal::definition::{Code, Definition};
+use allotment_functions::internal::detect;
 use allotment_functions::worker::MAP_PROJECT_START;
-use allotment_functions::{archive, detect};
 use allotment_projects::task::GRANT_VARIABLE;
 use allotment_types::{Fixed, Role};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use allotment_functions::definition::{Code, Definition, FunctionView, parse_reference};
+use allotment_functions::internal::definition::{Code, Definition, FunctionView, parse_reference};
 use allotment_functions::trigger::{Cors, Http, Trigger};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use allotment_functions::archive::{self, Packer};
-use allotment_functions::definition::{Code, Definition, PYTHON_RUNTIME};
 use allotment_functions::executor::origin::{CallerOrigin, DirectoryIdentity, ORIGIN_VARIABLE};
 use allotment_functions::executor::relay::{ExecutorLink, ExecutorRelay, RelayEnd, ReturnedFiles};
+use allotment_functions::internal::definition::{Code, Definition, PYTHON_RUNTIME};
 use allotment_functions::link::LinkError;
 use allotment_security::Credentials;
 use anyhow::Context as _;
@@ -212,7 +212,7 @@ impl<'a> ExecutorFunction<'a> {
             None => Some(allotment_run::defaults::role_and_account(ctx).await.1),
             named => named,
         };
-        options.apply(&mut definition);
+        definition.worker_options = options;
         let name = format!("python-{}", allotment_security::authority::random_hex(6)?);
         Ok(Self {
             ctx,

@@ -4,7 +4,7 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use allotment_functions::definition::{FunctionView, PAYLOAD_LEN_MAX};
+use allotment_functions::internal::definition::{FunctionView, PAYLOAD_LEN_MAX};
 use allotment_functions::link::CallOutcome;
 use hyper::Request;
 

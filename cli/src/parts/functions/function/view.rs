@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use allotment_functions::LogPage;
-use allotment_functions::definition::{Code, Definition, FailedEvent, FunctionView};
+use allotment_functions::internal::definition::{Code, Definition, FailedEvent, FunctionView};
 
 use crate::context::CliContext;
 use crate::exit::usage;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use allotment_functions::archive::{self, Packer, enclosed};
-use allotment_functions::definition::PAYLOAD_LEN_MAX;
+use allotment_functions::internal::definition::PAYLOAD_LEN_MAX;
 use allotment_functions::job::JobSpec;
 use allotment_functions::map::joblog::{FinishedItems, StoredAt};
 use allotment_functions::map::sources::{Grouping, InputSink, Source, Sources, Values};

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use allotment_batch::client::BatchConnection;
-use allotment_batch::client::interactive::{InterruptSignals, remove_cluster};
 use allotment_batch::condor::{CondorPool, TaskCommand};
+use allotment_batch::internal::client::BatchConnection;
+use allotment_batch::internal::client::interactive::{InterruptSignals, remove_cluster};
 use allotment_batch::summary::{JobPhase, JobReference};
 use anyhow::{Context as _, bail, ensure};
 use tokio::time::Instant;

@@ -3,10 +3,10 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use allotment_batch::client::BatchConnection;
-use allotment_batch::client::interactive::{InterruptSignals, user_shell};
 use allotment_batch::condor::CondorPool;
-use allotment_batch::job_options::slurm::{AllocatedNode, NODE_CPUS_LABEL, NodeLaunch};
+use allotment_batch::internal::client::BatchConnection;
+use allotment_batch::internal::client::interactive::{InterruptSignals, user_shell};
+use allotment_batch::internal::job_options::slurm::{AllocatedNode, NODE_CPUS_LABEL, NodeLaunch};
 use allotment_batch::summary::JobReference;
 use anyhow::Context as _;
 use nix::sys::signal::Signal;

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use allotment_batch::client::summaries::wait_for_cluster;
+use allotment_batch::internal::client::summaries::wait_for_cluster;
 use allotment_batch::summary::{JobPhase, JobReference};
 
 use crate::args::{Options, own_variable};

@@ -2,10 +2,11 @@
 
 use std::ffi::OsString;
 
-use allotment_batch::client::BatchConnection;
-use allotment_batch::protocol::UID_HEADER;
+use allotment_batch::internal::client::BatchConnection;
+use allotment_batch::internal::client::QueueCalls as _;
+use allotment_batch::internal::protocol::UID_HEADER;
 use allotment_batch::summary::{JobPhase, SummaryRequest};
-use allotment_proto::allot::{JobActionRequest, JobId, JobSelection};
+use allotment_proto::internal::allot::{JobActionRequest, JobId, JobSelection};
 use allotment_security::accounts::current_user;
 use nix::sys::signal::Signal;
 use tonic::{Code, Request};
@@ -63,7 +64,7 @@ async fn remove(batch: &mut BatchConnection, selection: JobSelection) -> anyhow:
     request
         .metadata_mut()
         .insert(UID_HEADER, nix::unistd::getuid().as_raw().into());
-    match batch.client.remove_jobs(request).await {
+    match batch.queue().remove_jobs(request).await {
         Err(status) if status.code() == Code::NotFound => Ok(false),
         result => result
             .map(|_| true)

@@ -2,8 +2,9 @@
 
 use std::ffi::OsString;
 
+use allotment_batch::internal::client::QueueCalls as _;
 use allotment_batch::summary::JobPhase;
-use allotment_proto::allot::JobActionRequest;
+use allotment_proto::internal::allot::JobActionRequest;
 use allotment_security::accounts::current_user;
 
 use super::scancel::selections;
@@ -122,9 +123,9 @@ async fn apply(
             ..JobActionRequest::default()
         };
         let answer = match change {
-            JobChange::Hold | JobChange::RequeueAndHold => batch.client.hold_jobs(request).await,
-            JobChange::Release => batch.client.release_jobs(request).await,
-            JobChange::Requeue => batch.client.vacate_jobs(request).await,
+            JobChange::Hold | JobChange::RequeueAndHold => batch.queue().hold_jobs(request).await,
+            JobChange::Release => batch.queue().release_jobs(request).await,
+            JobChange::Requeue => batch.queue().vacate_jobs(request).await,
         };
         answer.map_err(|status| batch.call_error(&status))?;
     }

@@ -116,7 +116,7 @@ async fn list_jobs(invocation: &Invocation<'_>, ids: &str) -> anyhow::Result<Vec
 }
 
 fn config() -> String {
-    use allotment_batch::job_options::{array, slurm};
+    use allotment_batch::internal::job_options::{array, slurm};
     let settings = [
         ("ClusterName", crate::CLUSTER_NAME.to_owned()),
         ("JobRequeue", "1".to_owned()),

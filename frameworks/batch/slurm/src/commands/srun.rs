@@ -5,9 +5,9 @@ use std::ffi::OsString;
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 
-use allotment_batch::client::failover::describe_machine;
 use allotment_batch::condor::TaskCommand;
-use allotment_proto::allot::ClusterSubmission;
+use allotment_batch::internal::client::failover::describe_machine;
+use allotment_proto::internal::allot::ClusterSubmission;
 
 use super::allocation;
 use crate::args::{Options, own_variable};

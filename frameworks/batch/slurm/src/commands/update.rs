@@ -1,7 +1,8 @@
 //! `scontrol update`: changes the time limit or the priority of jobs.
 
-use allotment_batch::job_options::{self, TIME_LIMIT};
-use allotment_proto::allot::{EditJobsRequest, JobSpec};
+use allotment_batch::internal::client::QueueCalls as _;
+use allotment_batch::internal::job_options;
+use allotment_proto::internal::allot::{EditJobsRequest, JobSpec};
 
 use super::allocation;
 use super::scancel::selections;
@@ -92,15 +93,15 @@ pub(super) async fn run(invocation: &Invocation<'_>, words: &[String]) -> anyhow
             ..JobSpec::default()
         };
         let seconds = limit.map(|it| it.apply(&jobs[0])).transpose()?;
-        if let Some(seconds) = seconds {
-            job_options::set(&mut changes, TIME_LIMIT, seconds);
+        if seconds.is_some() {
+            job_options::of_mut(&mut changes).time_limit_seconds = seconds;
         }
         for selection in selections(jobs) {
             let request = EditJobsRequest {
                 selection,
                 changes: changes.clone(),
             };
-            let answer = batch.client.edit_jobs(request).await;
+            let answer = batch.queue().edit_jobs(request).await;
             answer.map_err(|status| batch.call_error(&status))?;
         }
         let Some(seconds) = seconds else { continue };

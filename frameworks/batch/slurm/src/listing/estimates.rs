@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use allotment_batch::job_options::slurm::NODE_CPUS_LABEL;
+use allotment_batch::internal::job_options::slurm::NODE_CPUS_LABEL;
 use allotment_batch::summary::{JobPhase, WaitCause};
 
 use super::jobs::JobRecord;

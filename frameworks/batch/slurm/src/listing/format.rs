@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-use allotment_batch::client::CommandOutput;
+use allotment_batch::internal::client::CommandOutput;
 
 use crate::SlurmError;
 

@@ -4,15 +4,15 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use allotment_batch::client::summaries::resuming;
-use allotment_batch::client::{BatchConnection, Connect};
-use allotment_batch::job_options::array::{ArrayIndices, format_indices};
-use allotment_batch::job_options::file_pattern::FileNameValues;
-use allotment_batch::job_options::slurm::{SlurmJob, state_names};
+use allotment_batch::internal::client::summaries::resuming;
+use allotment_batch::internal::client::{BatchConnection, Connect};
+use allotment_batch::internal::job_options::array::{ArrayIndices, format_indices};
+use allotment_batch::internal::job_options::file_pattern::FileNameValues;
+use allotment_batch::internal::job_options::slurm::{SlurmJob, state_names};
 use allotment_batch::summary::{
     ClusterSummary, JobPhase, JobReference, JobRow, SummaryRequest, WaitCause,
 };
-use allotment_proto::allot::JobId;
+use allotment_proto::internal::allot::JobId;
 use allotment_security::accounts;
 
 use crate::step_records::{self, StepRecord};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use allotment_batch::condor::CondorPool;
-use allotment_proto::allot::AgentView;
+use allotment_proto::internal::allot::AgentView;
 
 use crate::hostlist;
 use crate::submit::site::{FEATURES, GPU_TYPE, NodeKind, Site, amounts};

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use allotment_batch::job_options::nodes::{TASKS_PER_NODE_MAX, spread};
-use allotment_batch::job_options::slurm::NodeLaunch;
+use allotment_batch::internal::job_options::nodes::{TASKS_PER_NODE_MAX, spread};
+use allotment_batch::internal::job_options::slurm::NodeLaunch;
 use serde::{Deserialize, Serialize};
 
 use crate::hostlist::is_same_host;
@@ -312,7 +312,7 @@ fn distribute(n_tasks: u32, rooms: &[u32], is_cyclic: bool) -> Vec<Vec<u32>> {
 
 #[cfg(test)]
 mod tests {
-    use allotment_batch::job_options::slurm::AllocatedNode;
+    use allotment_batch::internal::job_options::slurm::AllocatedNode;
 
     use super::*;
 

@@ -40,7 +40,7 @@ pub(crate) fn own_program() -> String {
 
 /// The command line that runs one of [`main`]'s commands in a job's container.
 pub(crate) fn command_line(words: &[String]) -> Vec<String> {
-    let command = allotment_batch::job_options::slurm::NODE_COMMAND;
+    let command = allotment_batch::internal::job_options::slurm::NODE_COMMAND;
     let script = format!(
         "until [ -L {PROGRAM_LINK} ]; do /bin/sleep 0.01; done; exec {PROGRAM_LINK} {command} \"$@\""
     );

@@ -1,6 +1,6 @@
 //! The messages between `srun` and the supervisors of a job.
 
-use allotment_batch::job_options::slurm::NodeLaunch;
+use allotment_batch::internal::job_options::slurm::NodeLaunch;
 use serde::{Deserialize, Serialize};
 
 use super::ledger::{StepPlan, StepRequest};

@@ -6,8 +6,10 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use allotment_batch::core::submit_machine::{DirectoryIdentity, SubmitMachine};
-use allotment_batch::job_options::slurm::{LAUNCH_VARIABLE, NODE_COMMAND, NodeFailure, NodeLaunch};
+use allotment_batch::internal::core::submit_machine::{DirectoryIdentity, SubmitMachine};
+use allotment_batch::internal::job_options::slurm::{
+    LAUNCH_VARIABLE, NODE_COMMAND, NodeFailure, NodeLaunch,
+};
 use allotment_batch::local_files::{NETWORK_FILE_SYSTEMS, boot_id};
 use nix::unistd::{User, getuid};
 

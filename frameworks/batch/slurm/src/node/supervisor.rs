@@ -9,7 +9,7 @@ use std::os::unix::net::UnixListener;
 use std::rc::Rc;
 use std::time::Duration;
 
-use allotment_batch::job_options::slurm::{LAUNCH_VARIABLE, NodeFailure, NodeLaunch};
+use allotment_batch::internal::job_options::slurm::{LAUNCH_VARIABLE, NodeFailure, NodeLaunch};
 use anyhow::Context as _;
 use futures_util::future::try_join_all;
 use nix::sys::signal::Signal;

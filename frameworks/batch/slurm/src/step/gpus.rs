@@ -1,6 +1,6 @@
 //! Which of a step's GPUs each of its tasks sees: `--gpu-bind`, and the options that imply it.
 
-use allotment_batch::job_options::slurm::NodeLaunch;
+use allotment_batch::internal::job_options::slurm::NodeLaunch;
 
 use crate::args::Options;
 use crate::node::ledger::StepPlan;

@@ -12,7 +12,7 @@ mod running;
 use std::io::Write as _;
 use std::time::Duration;
 
-use allotment_batch::job_options::slurm::NodeLaunch;
+use allotment_batch::internal::job_options::slurm::NodeLaunch;
 use anyhow::{Context as _, bail};
 
 use self::gpus::GpuBinding;

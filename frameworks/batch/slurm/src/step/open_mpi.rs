@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-use allotment_batch::job_options::slurm::NodeLaunch;
+use allotment_batch::internal::job_options::slurm::NodeLaunch;
 use anyhow::{Context as _, ensure};
 use elf::ElfStream;
 use elf::endian::AnyEndian;

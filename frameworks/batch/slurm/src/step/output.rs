@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use allotment_batch::job_options::file_pattern::FileNameValues;
-use allotment_batch::job_options::slurm::NodeLaunch;
+use allotment_batch::internal::job_options::file_pattern::FileNameValues;
+use allotment_batch::internal::job_options::slurm::NodeLaunch;
 use anyhow::Context as _;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::time::Duration;
 
-use allotment_batch::job_options::array::format_indices;
-use allotment_batch::job_options::slurm::KILL_WAIT;
+use allotment_batch::internal::job_options::array::format_indices;
+use allotment_batch::internal::job_options::slurm::KILL_WAIT;
 use anyhow::{Context as _, ensure};
 use futures_util::future::try_join_all;
 use futures_util::stream::{self, BoxStream, SelectAll, StreamExt as _};

@@ -3,14 +3,14 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use allotment_batch::client::failover::describe_machine;
-use allotment_batch::job_options::array::ArrayRequest;
-use allotment_batch::job_options::dependency::Dependencies;
-use allotment_batch::job_options::mail::MailRequest;
-use allotment_batch::job_options::nodes::{SIZED_AT_START, set_nodes};
-use allotment_batch::job_options::slurm::{SlurmJob, WarningSignal};
-use allotment_batch::job_options::{self, DEPENDENCIES, REMOVE_IF_UNSATISFIABLE, TIME_LIMIT};
-use allotment_proto::allot::{
+use allotment_batch::internal::client::failover::describe_machine;
+use allotment_batch::internal::job_options;
+use allotment_batch::internal::job_options::array::ArrayRequest;
+use allotment_batch::internal::job_options::dependency::Dependencies;
+use allotment_batch::internal::job_options::mail::MailRequest;
+use allotment_batch::internal::job_options::nodes::{SIZED_AT_START, set_nodes};
+use allotment_batch::internal::job_options::slurm::{SlurmJob, WarningSignal};
+use allotment_proto::internal::allot::{
     ClusterSubmission, FileTransfer, JobSpec, JobVariable, JobVariables, ProcRun,
 };
 use allotment_security::accounts::current_user;
@@ -95,30 +95,31 @@ pub(super) fn build(
         limits: licenses(options, site)?,
         hold: options.has("hold").then_some(true),
         priority: priority(options)?,
-        accounting_group: (options.get("account"))
-            .map(|account| allotment_batch::command_job::accounting_group(account, &owner)),
+        accounting_group: (options.get("account")).map(|account| {
+            allotment_batch::internal::command_job::accounting_group(account, &owner)
+        }),
         ..JobSpec::default()
     };
     if let Some(request) = &layout.at_start {
-        request.store(&mut template);
+        job_options::of_mut(&mut template).node_sizing = Some(request.clone().into());
     }
     set_nodes(&mut template, &layout.nodes);
     if let Some(fraction) = request.gpu_fraction {
-        allotment_batch::submit::spec::set_gpus(&mut template, fraction);
+        allotment_batch::internal::submit::spec::set_gpus(&mut template, fraction);
     }
     set_times(&mut template, options)?;
     let recipients = options.get("mail-user").filter(|it| !it.is_empty());
     let mail = MailRequest::new(&options.list(&["mail-type"]), recipients.unwrap_or(&owner));
     if let Some(mail) = mail.map_err(|it| SlurmError::Usage(it.to_string()))? {
-        mail.store(&mut template);
+        job_options::of_mut(&mut template).mail = Some(mail.into());
     }
     let settings = settings(options, program, &request, &layout)?;
-    SlurmJob {
+    let settings = SlurmJob {
         partition: partition.to_owned(),
         submit_dir,
         ..settings
-    }
-    .store(&mut template);
+    };
+    job_options::of_mut(&mut template).slurm = Some(settings.into());
     let mut submission = ClusterSubmission {
         owner,
         batch_name: name.to_owned(),
@@ -132,7 +133,7 @@ pub(super) fn build(
     if let Some(array) = options.get("array") {
         let array = array.parse::<ArrayRequest>();
         let array = array.map_err(|it| rejected(format!("Invalid job array specification: {it}")));
-        array?.apply(&mut submission);
+        job_options::array::apply(&array?, &mut submission);
     }
     let mut payload = payload(options, program, &directory.to_string_lossy())?;
     payload.origin =
@@ -221,7 +222,7 @@ fn set_times(template: &mut JobSpec, options: &Options) -> Result<(), SlurmError
     )?;
     if let Some(seconds) = limit.filter(|seconds| *seconds > 0) {
         template.runtime_seconds = Some(seconds.into());
-        job_options::set(template, TIME_LIMIT, seconds);
+        job_options::of_mut(template).time_limit_seconds = Some(seconds);
     }
     let now = times::now();
     let begin = options.value(
@@ -230,13 +231,13 @@ fn set_times(template: &mut JobSpec, options: &Options) -> Result<(), SlurmError
         |it| u32::try_from(times::parse_time(it, now, Tense::Future)?).ok(),
     )?;
     if let Some(time) = begin.filter(|time| u64::from(*time) > now) {
-        job_options::set(template, "DeferralTime", time);
-        job_options::set(template, "DeferralWindow", i32::MAX);
+        job_options::set_policy(template, "DeferralTime", time);
+        job_options::set_policy(template, "DeferralWindow", i32::MAX);
     }
     if let Some(text) = options.get("dependency").filter(|it| !it.is_empty()) {
         let all = text.parse::<Dependencies>();
         let all = all.map_err(|error| rejected(format!("Job dependency problem: {error}")))?;
-        job_options::set(template, DEPENDENCIES, all.to_string());
+        job_options::of_mut(template).dependencies = Some(all.to_string());
     }
     let yes_or_no = |text: &str| {
         ["no", "yes"]
@@ -244,7 +245,7 @@ fn set_times(template: &mut JobSpec, options: &Options) -> Result<(), SlurmError
             .position(|it| it.eq_ignore_ascii_case(text))
     };
     if options.value("kill-on-invalid-dep", "yes or no", yes_or_no)? == Some(1) {
-        job_options::set(template, REMOVE_IF_UNSATISFIABLE, true);
+        job_options::of_mut(template).remove_if_unsatisfiable = Some(true);
     }
     Ok(())
 }

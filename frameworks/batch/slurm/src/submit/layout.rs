@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use allotment_batch::core::NODES_MAX;
-use allotment_batch::job_options::nodes::{
+use allotment_batch::internal::core::NODES_MAX;
+use allotment_batch::internal::job_options::nodes::{
     MemoryRequest, NodeAmounts, NodeMachine, NodeRequest, PlacedNode,
 };
 use allotment_types::Fixed;

@@ -10,11 +10,11 @@ pub(crate) mod options;
 pub(crate) mod script;
 pub(crate) mod site;
 
-use allotment_batch::client::submit::submit_cluster;
-use allotment_batch::client::{BatchConnection, Connect};
 use allotment_batch::condor::CondorPool;
-use allotment_batch::job_options::{SLURM_MAIL, policy_text};
-use allotment_proto::allot::ClusterSubmission;
+use allotment_batch::internal::client::submit::submit_cluster;
+use allotment_batch::internal::client::{BatchConnection, Connect};
+use allotment_batch::internal::job_options;
+use allotment_proto::internal::allot::ClusterSubmission;
 use anyhow::Context as _;
 
 pub(crate) use self::job::{JobProgram, appends};
@@ -48,7 +48,7 @@ pub(crate) async fn prepare(
         built = job::build(options, program, &site);
     }
     let (submission, mut warnings) = built?;
-    if policy_text(&submission.template, SLURM_MAIL).is_some() && !batch.can_mail().await? {
+    if job_options::of(&submission.template).mail.is_some() && !batch.can_mail().await? {
         let text =
             "no mail will be sent: the queue's machine has no sendmail, or the queue is too old";
         warnings.push(text.to_owned());

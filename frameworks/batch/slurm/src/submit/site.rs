@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_batch::core::{machine, scalar};
+use allotment_batch::internal::core::{machine, scalar};
 use allotment_batch::summary::SiteSummary;
 use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
-use allotment_proto::allot::{AgentView, ResourcesView};
+use allotment_proto::internal::allot::{AgentView, ResourcesView};
 use allotment_proto::{convert, pools};
 use allotment_types::Resources;
 

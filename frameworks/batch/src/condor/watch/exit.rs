@@ -2,8 +2,8 @@
 
 use std::str::FromStr;
 
-use crate::client::BatchClientError;
 use crate::condor::log_state::{JobStatusCounts, LoggedJobStatus};
+use crate::internal::client::BatchClientError;
 
 #[derive(Debug, Clone, Copy)]
 enum Quantifier {

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use allotment_proto::allot::{JobSelection, JobView};
+use allotment_proto::internal::allot::{JobSelection, JobView};
 
-use crate::client::{BatchClientError, CommandOutput, user};
 use crate::condor::CondorPool;
 use crate::condor::args::CondorArgs;
 use crate::condor::dags;
 use crate::condor::event_log::EventLogReader;
 use crate::condor::job_filter::{JobFilter, for_each_page};
 use crate::condor::log_state::LogState;
+use crate::internal::client::{BatchClientError, CommandOutput, user};
 
 #[derive(Debug, Default)]
 enum WatchedLogKind {

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 use super::args::{CondorArgs, OptionArity};
 use super::log_state::JobStatusCounts;
-use crate::client::CommandOutput;
 use crate::condor::CondorPool;
+use crate::internal::client::CommandOutput;
 use exit::WatchExitCondition;
 use screen::WatchScreen;
 

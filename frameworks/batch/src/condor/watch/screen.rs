@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::logs::WatchedLog;
 use super::{now, switch};
-use crate::client::{BatchClientError, CommandOutput, OutputTone};
 use crate::condor::args::CondorArgs;
 use crate::condor::log_state::{JobStatusCounts, LoggedJobStatus};
+use crate::internal::client::{BatchClientError, CommandOutput, OutputTone};
 
 const WIDTH: usize = 79;
 /// The narrowest progress bar that a row gets.

@@ -2,9 +2,7 @@
 
 use allotment_classads::{AdExpression, AdValue, ClassAd};
 use allotment_proto::features;
-
-/// The agent's description of its host: comma-separated `key=value` pairs.
-const PLATFORM: &str = "allot.platform";
+use allotment_proto::internal::platform::{ATTRIBUTE as PLATFORM, Platform};
 
 /// A part of a distribution's lower-case name, and its `OpSysName`. The first match counts.
 const DISTRIBUTIONS: [(&str, &str); 11] = [
@@ -23,7 +21,7 @@ const DISTRIBUTIONS: [(&str, &str); 11] = [
 
 /// Adds the platform attributes that an agent detected, and then the operator's attributes, which
 /// override them.
-pub(in crate::core) fn describe(
+pub(in crate::internal::core) fn describe(
     ad: &mut ClassAd,
     hostname: &str,
     attributes: impl IntoIterator<Item = (String, AdValue)>,
@@ -45,10 +43,7 @@ pub(in crate::core) fn describe(
             || isolators.split(',').any(|one| one.trim() == "namespaces");
         add_registry_images(ad, runs_images);
     }
-    let facts = reported(PLATFORM).unwrap_or_default().split(',');
-    for (key, value) in facts.filter_map(|fact| fact.split_once('=')) {
-        add_fact(ad, key, value);
-    }
+    add_platform(ad, &Platform::parse(reported(PLATFORM)));
     for (name, value) in attributes {
         if name != PLATFORM && name != features::ATTRIBUTE {
             set(ad, &name, value);
@@ -56,31 +51,34 @@ pub(in crate::core) fn describe(
     }
 }
 
-fn add_fact(ad: &mut ClassAd, key: &str, value: &str) {
-    match key {
-        "arch" => set_text(ad, "Arch", arch(value)),
-        "os" => add_distribution(ad, value),
-        "level" => set_text(ad, "Microarch", &format!("x86_64-v{value}")),
-        "flags" => {
-            for flag in value.split_whitespace() {
-                set(ad, &format!("has_{flag}"), AdValue::Bool(true));
-            }
+fn add_platform(ad: &mut ClassAd, platform: &Platform<'_>) {
+    if let Some(name) = platform.arch {
+        set_text(ad, "Arch", arch(name));
+    }
+    if let Some(name) = platform.os {
+        add_distribution(ad, name);
+    }
+    if let Some(level) = platform.level {
+        set_text(ad, "Microarch", &format!("x86_64-v{level}"));
+    }
+    for flag in platform.flags.iter().flat_map(|flags| flags.iter()) {
+        set(ad, &format!("has_{flag}"), AdValue::Bool(true));
+    }
+    if let Some(version) = platform.java {
+        add_java(ad, version);
+    }
+    if let Some(vendor) = platform.jvm {
+        set_text(ad, "JavaVendor", vendor);
+    }
+    if let Some(formats) = platform.images {
+        add_registry_images(ad, !formats.is_empty());
+        for (name, format) in [
+            ("HasSingularity", "dir"),
+            ("HasSandboxImage", "dir"),
+            ("HasSIF", "sif"),
+        ] {
+            set(ad, name, AdValue::Bool(formats.contains(format)));
         }
-        "java" => add_java(ad, value),
-        "jvm" => set_text(ad, "JavaVendor", value),
-        "images" => {
-            add_registry_images(ad, !value.is_empty());
-            for (name, kind) in [
-                ("HasSingularity", "dir"),
-                ("HasSandboxImage", "dir"),
-                ("HasSIF", "sif"),
-            ] {
-                let has_kind = value.split(' ').any(|one| one == kind);
-                set(ad, name, AdValue::Bool(has_kind));
-            }
-        }
-        // From a newer agent.
-        _ => {}
     }
 }
 

@@ -1,8 +1,8 @@
 //! The machines that have the files of schedules.
 
 use super::StoredSchedule;
-use crate::core::QueueCore;
-use crate::core::remote_files::FileLocation;
+use crate::internal::core::QueueCore;
+use crate::internal::core::remote_files::FileLocation;
 
 impl QueueCore {
     /// All schedules, by name.

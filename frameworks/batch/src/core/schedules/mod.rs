@@ -13,7 +13,7 @@ mod view;
 use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_framework_sdk::schedule::{OverlapPolicy, Schedule, SchedulePolicyError};
-use allotment_proto::allot::{JobVariable, SubmitJobsRequest};
+use allotment_proto::internal::allot::{JobVariable, SubmitJobsRequest};
 use allotment_types::Timestamp;
 
 use super::remote_files::FileLocation;

@@ -1,11 +1,11 @@
 //! A schedule as it is persisted.
 
 use allotment_framework_sdk::schedule::{Schedule, Timetable};
-use allotment_proto::allot::ClusterSubmission;
+use allotment_proto::internal::allot::ClusterSubmission;
 use allotment_types::Timestamp;
 
 use super::ScheduleRejection;
-use crate::core::submit_machine::SubmitMachine;
+use crate::internal::core::submit_machine::SubmitMachine;
 
 /// The number of finished runs that a schedule remembers.
 const HISTORY_MAX: usize = 20;

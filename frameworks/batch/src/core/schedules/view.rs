@@ -4,7 +4,7 @@ use allotment_framework_sdk::runtime::Explanation;
 use allotment_types::Timestamp;
 
 use super::{ActiveSchedule, ScheduleRunState};
-use crate::core::QueueCore;
+use crate::internal::core::QueueCore;
 use crate::schedule_api::{ScheduleRunView, ScheduleView};
 
 impl ActiveSchedule {
@@ -130,7 +130,7 @@ impl QueueCore {
     }
 
     /// Explains one schedule, or all that have a problem.
-    pub(in crate::core) fn explain_schedules(
+    pub(in crate::internal::core) fn explain_schedules(
         &self,
         now: Timestamp,
         name: Option<&str>,

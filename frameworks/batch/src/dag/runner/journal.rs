@@ -8,9 +8,9 @@ use anyhow::Context as _;
 use nix::fcntl::{Flock, FlockArg};
 
 use super::NodeSubmission;
-use crate::client::BatchClientError;
 use crate::dag::Dag;
 use crate::dag::manager::DagInput;
+use crate::internal::client::BatchClientError;
 
 /// One line of the journal.
 pub(crate) enum DagJournalEntry {

@@ -26,16 +26,16 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_proto::allot::JobView;
+use allotment_proto::internal::allot::JobView;
 use anyhow::Context as _;
 use futures_util::future::LocalBoxFuture;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
-use crate::client::{CommandOutput, Connect, user};
 use crate::dag::manager::{DagAction, DagInput, DagManager, DagNodeStage};
 use crate::dag::{DagNodeKind, DagScript, rescue};
+use crate::internal::client::{CommandOutput, Connect, user};
 pub(crate) use journal::{DagJournal, DagJournalEntry};
 use progress::ReportedDagState;
 use queue::DagQueueClient;

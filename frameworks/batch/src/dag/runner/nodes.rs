@@ -1,17 +1,17 @@
 //! Turns a node's submit description into a cluster and submits it.
 
 use allotment_classads::AdValue;
-use allotment_proto::allot::ClusterSubmission;
+use allotment_proto::internal::allot::ClusterSubmission;
 use anyhow::Context as _;
 use tonic::Code;
 
 use super::{ActiveDagNode, DagRunOptions, DagRunner, NodeSubmission, dag_submit_file};
-use crate::client::BatchClientError;
-use crate::client::failover::submit_request;
-use crate::client::submit::{assemble_submit_text, enable_memory_retry};
 use crate::dag::manager::{DagInput, DagNodeStage};
 use crate::dag::{DagNodeDescription, DagVariable};
-use crate::submit::{self, LocalSubmitEnvironment};
+use crate::internal::client::BatchClientError;
+use crate::internal::client::failover::submit_request;
+use crate::internal::client::submit::{assemble_submit_text, enable_memory_retry};
+use crate::internal::submit::{self, LocalSubmitEnvironment};
 
 /// The maximum number of nodes, and of bytes, in one submission.
 const NODES_PER_SUBMISSION_MAX: usize = 500;
@@ -160,7 +160,10 @@ fn node_submission(
     let (name, text) = match &node.description {
         DagNodeDescription::Text(text) => (node.name.clone(), text.clone()),
         DagNodeDescription::File(name) => {
-            let text = crate::client::files::read_text("the submit file", &directory.join(name))?;
+            let text = crate::internal::client::files::read_text(
+                "the submit file",
+                &directory.join(name),
+            )?;
             (name.clone(), text)
         }
         DagNodeDescription::SubDag(name) => {
@@ -272,7 +275,7 @@ impl SubmitRejection {
         let rest = status.message().strip_prefix("cluster ID ");
         match rest.and_then(|rest| rest.split_once(' ')) {
             _ if status.code() == Code::AlreadyExists => Self::Exists,
-            _ if crate::protocol::is_expired(status) => Self::NotReserved,
+            _ if crate::internal::protocol::is_expired(status) => Self::NotReserved,
             Some((_id, rest)) if rest.starts_with("is not reserved") => Self::NotReserved,
             _ => Self::Other,
         }

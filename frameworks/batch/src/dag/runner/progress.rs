@@ -1,12 +1,13 @@
 //! Reports a DAG's progress to the queue, where users can view it.
 
-use allotment_proto::allot::{
+use allotment_proto::internal::allot::{
     DagNodeView, DagView, EditJobsRequest, JobSpec, JobVariable, JobVariables, ReportDagRequest,
 };
 
 use super::DagRunner;
 use super::queue::whole_cluster;
 use crate::dag::manager::DagNodeStage;
+use crate::internal::client::QueueCalls as _;
 
 /// The state that was last reported to the queue.
 #[derive(Debug, Default)]
@@ -92,7 +93,7 @@ impl DagRunner<'_> {
                 ..JobSpec::default()
             },
         };
-        if self.queue.batch.client.edit_jobs(request).await.is_ok() {
+        if self.queue.batch.queue().edit_jobs(request).await.is_ok() {
             self.reported.attributes = items;
         }
     }
@@ -141,7 +142,7 @@ impl DagRunner<'_> {
             && self
                 .queue
                 .batch
-                .client
+                .queue()
                 .report_dag(ReportDagRequest {
                     dag,
                     whole: is_full_report,

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use allotment_proto::allot::{
+use allotment_proto::internal::allot::{
     JobActionRequest, JobClusterView, JobId, JobSelection, JobView, ListClustersRequest,
     ListHistoryRequest, ListHistoryResponse, ListJobsRequest, ReserveClustersRequest,
     ShowJobRequest,
 };
 use tonic::{Response, Status};
 
-use crate::client::{BatchConnection, BatchGrpcClient, CommandOutput, Connect};
-use crate::protocol::is_interrupted;
+use crate::internal::client::QueueCalls as _;
+use crate::internal::client::{BatchConnection, CommandOutput, Connect, QueueClient};
+use crate::internal::protocol::is_interrupted;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -53,11 +54,11 @@ impl<'a> DagQueueClient<'a> {
     /// Retries a call until the queue responds, with either success or an error.
     pub(super) async fn call<T>(
         &mut self,
-        call: impl AsyncFn(&mut BatchGrpcClient) -> Result<Response<T>, Status>,
+        call: impl AsyncFn(&mut QueueClient) -> Result<Response<T>, Status>,
     ) -> anyhow::Result<Result<T, Status>> {
         let mut has_warned = false;
         loop {
-            match call(&mut self.batch.client).await {
+            match call(&mut self.batch.queue()).await {
                 Err(status) if is_interrupted(&status) => {}
                 answer => return Ok(answer.map(Response::into_inner)),
             }
@@ -80,7 +81,7 @@ impl<'a> DagQueueClient<'a> {
 
     async fn call_or_fail<T>(
         &mut self,
-        call: impl AsyncFn(&mut BatchGrpcClient) -> Result<Response<T>, Status>,
+        call: impl AsyncFn(&mut QueueClient) -> Result<Response<T>, Status>,
     ) -> anyhow::Result<T> {
         self.call(call)
             .await?
@@ -142,7 +143,7 @@ impl<'a> DagQueueClient<'a> {
     pub(super) async fn first_job(&mut self, cluster: u32) -> Option<JobView> {
         let job = JobId { cluster, proc: 0 };
         self.batch
-            .client
+            .queue()
             .show_job(ShowJobRequest { job })
             .await
             .ok()

@@ -14,9 +14,9 @@ use tokio::time::Instant;
 
 use super::jobstate::JobstateLog;
 use super::{ActiveDagNode, DagRunOptions, status_file};
-use crate::client::CommandOutput;
 use crate::dag::manager::{DagAction, DagInput, DagManager, DagNodeStage};
 use crate::dag::{Dag, DagNodeDescription, rescue};
+use crate::internal::client::CommandOutput;
 
 /// The minimum interval between writes of the status file.
 const STATUS_INTERVAL: Duration = Duration::from_secs(5);

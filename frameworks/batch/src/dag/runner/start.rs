@@ -5,9 +5,9 @@ use std::path::Path;
 
 use super::journal::DagJournalEntry;
 use super::{DagRunOptions, NodeSubmission};
-use crate::client::BatchClientError;
 use crate::dag::manager::{DagAction, DagLimits, DagManager};
 use crate::dag::{Dag, config, read, rescue};
+use crate::internal::client::BatchClientError;
 
 /// DAGMan's limit for each kind of script.
 pub(crate) const SCRIPTS_MAX: usize = 20;
@@ -117,7 +117,7 @@ fn load_dag(args: &DagRunOptions, has_journal: bool) -> anyhow::Result<(DagManag
         .as_ref()
         .map(|name| rescue::save_point(&args.file, name).display().to_string());
     if let Some(name) = saved.or_else(|| Some(rescue::name(&file, number?))) {
-        let text = crate::client::files::read_text("the rescue file", Path::new(&name))?;
+        let text = crate::internal::client::files::read_text("the rescue file", Path::new(&name))?;
         rescue::apply(&mut graph, &text)
             .map_err(|problem| BatchClientError::Usage(format!("{name}, {problem}")))?;
     }

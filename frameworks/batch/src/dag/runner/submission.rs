@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use allotment_classads::AdValue;
-use allotment_proto::allot::JobSpec;
+use allotment_proto::internal::allot::JobSpec;
 use allotment_proto::pools::SUBMIT_HOST;
 
 use super::{DagRunOptions, INTERRUPTED};
-use crate::client::BatchClientError;
-use crate::client::files::base_name;
-use crate::core::sharing::is_temporary;
+use crate::internal::client::BatchClientError;
+use crate::internal::client::files::base_name;
+use crate::internal::core::sharing::is_temporary;
 
 /// Whether this is the job that runs a DAG.
 pub(crate) fn is_runner(spec: &JobSpec) -> bool {

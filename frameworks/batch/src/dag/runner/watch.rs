@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_proto::allot::{ClusterSubmission, JobSelection, JobView, ListHistoryRequest};
+use allotment_proto::internal::allot::{
+    ClusterSubmission, JobSelection, JobView, ListHistoryRequest,
+};
 
 use super::DagRunner;
 use crate::dag::manager::{DagAction, DagInput};
-use crate::submit::spec::is_late_materialized;
+use crate::internal::submit::spec::is_late_materialized;
 
 /// The exit value of a node whose jobs were removed.
 const REMOVED: i32 = -1002;

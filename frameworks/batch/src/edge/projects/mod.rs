@@ -18,15 +18,15 @@ use allotment_projects::digest::Digest;
 use allotment_projects::manifest::Manifest;
 use allotment_projects::packs::files_in;
 use allotment_projects::task::{GRANT_VARIABLE, ProjectGrant};
-use allotment_proto::allot::ClusterSubmission;
+use allotment_proto::internal::allot::ClusterSubmission;
 use tokio::sync::{OnceCell, OwnedRwLockReadGuard, RwLock};
 use tonic::Status;
 
 use self::store::{OwnerSnapshots, disk_error};
 use super::serve::{QueueServer, blocking};
 use super::spool_space::on_disk;
-use crate::core::QueueCore;
-use crate::project::{self, JobProject, ProjectCall, ProjectReply, SnapshotView};
+use crate::internal::core::QueueCore;
+use crate::internal::project::{self, ProjectCall, ProjectReply, SnapshotView};
 
 /// The start of the name of an owner's directory. No submitter can give a spool such a name.
 pub(super) const DIRECTORY_PREFIX: &str = "projects_";
@@ -173,7 +173,8 @@ impl QueueServer {
             owner, template, ..
         } in clusters
         {
-            let project = JobProject::of(template).filter(|_| template.parallel.is_none());
+            let project =
+                crate::internal::project::of(template).filter(|_| template.parallel.is_none());
             let project = project.ok_or_else(|| {
                 Status::invalid_argument(
                     "the job's project is invalid; submit it with `allot job run`",

@@ -20,7 +20,7 @@ use super::directory_of;
 use crate::edge::permissions;
 use crate::edge::serve::{QueueServer, blocking};
 use crate::edge::service::BatchQueueService;
-use crate::project::{LIST_PATH, PRUNE_PATH, ProjectCall, ProjectReply, UPLOAD_PATH};
+use crate::internal::project::{LIST_PATH, PRUNE_PATH, ProjectCall, ProjectReply, UPLOAD_PATH};
 
 #[derive(Clone, Copy)]
 enum ProjectMethod {

@@ -15,7 +15,7 @@ use allotment_projects::packs::{ChunkError, Durability, PackStore, files_in, rep
 use tonic::Status;
 
 use crate::edge::spool_dir::{create_dir_durably, discard};
-use crate::project::SnapshotView;
+use crate::internal::project::SnapshotView;
 
 pub(in crate::edge) const PACKS: &str = "packs";
 pub(in crate::edge) const MANIFESTS: &str = "manifests";

@@ -1,11 +1,11 @@
-//! Sends the [backlog](crate::store::backlog) of event-log text to the machines that have the logs.
+//! Sends the [backlog](crate::internal::store::backlog) of event-log text to the machines that have the logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_proto::allot::JobSelection;
+use allotment_proto::internal::allot::JobSelection;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -14,12 +14,12 @@ use tonic::Status;
 use super::FileHost;
 use super::links::ReplicaLinks;
 use super::operations::FileOperation;
-use crate::core::QueueCore;
-use crate::core::submit_machine::SubmitMachine;
 use crate::edge::database::LOG_RETRY;
 use crate::edge::serve::QueueServer;
+use crate::internal::core::QueueCore;
+use crate::internal::core::submit_machine::SubmitMachine;
+use crate::internal::store::backlog::LogBatch;
 use crate::local_files::LocalFiles;
-use crate::store::backlog::LogBatch;
 
 /// How long a response waits for the events before it. They usually take one round trip.
 const EVENTS_TIMEOUT: Duration = Duration::from_secs(5);

@@ -12,11 +12,11 @@ use http::StatusCode;
 
 use super::FileSession;
 use super::operations::{FileError, FileOperation};
-use crate::core::QueueCore;
-use crate::core::submit_machine::SubmitMachine;
 use crate::edge::serve::QueueServer;
 use crate::edge::spool::{InputGrant, ServedInput};
 use crate::file_chunks::CHUNK_BYTES_MAX;
+use crate::internal::core::QueueCore;
+use crate::internal::core::submit_machine::SubmitMachine;
 
 struct InputRelay {
     session: FileSession,

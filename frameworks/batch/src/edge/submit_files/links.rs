@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::runtime::{Failure, Process};
 use allotment_framework_sdk::security::{Caller, Object, PrincipalKind, Right};
-use allotment_proto::allot::JobUser;
+use allotment_proto::internal::allot::JobUser;
 use axum::Extension;
 use axum::extract::State;
 use axum::response::IntoResponse as _;
@@ -21,11 +21,12 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::FileHost;
 use super::operations::{FileError, FileOperation};
-use crate::core::submit_machine::SubmitMachine;
 use crate::edge::http::Streamed;
 use crate::edge::serve::QueueServer;
 use crate::edge::service::BatchQueueService;
 use crate::edge::{submit_machines, transfer};
+use crate::internal::core::submit_machine::SubmitMachine;
+pub(super) use crate::wire::LinkFrame;
 
 pub(in crate::edge) const LINK_PATH: &str = "/allot.batch.SubmitFiles/Serve";
 /// The largest frame holds a submission.
@@ -35,22 +36,6 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(10);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// The session of the empty frames that the leader sends and the replica returns.
 pub(super) const HEARTBEAT: u64 = 0;
-
-/// A request or its response. A session has at most one request in progress.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct LinkFrame {
-    #[prost(uint64, tag = "1")]
-    pub(super) session: u64,
-    /// A request's [`FileOperation`], without which it ends the session, or a response's
-    /// [`FileError`].
-    #[prost(string, optional, tag = "2")]
-    pub(super) json: Option<String>,
-    #[prost(bytes = "bytes", tag = "3")]
-    pub(super) data: Bytes,
-    /// The name of the session's user. `None` means the replica's own.
-    #[prost(string, optional, tag = "4")]
-    pub(super) user: Option<String>,
-}
 
 /// The links of one term.
 #[derive(Debug, Default)]

@@ -17,10 +17,10 @@ pub(super) mod replica;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use allotment_proto::allot::JobUser;
+use allotment_proto::internal::allot::JobUser;
 use bytes::Bytes;
 
-use crate::core::spool::JobFileAccess;
+use crate::internal::core::spool::JobFileAccess;
 use links::{LinkSession, ReplicaLink};
 use operations::{FileError, FileOperation, OpenFiles};
 

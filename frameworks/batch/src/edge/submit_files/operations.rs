@@ -6,21 +6,21 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use allotment_proto::allot::{ClusterSubmission, JobUser};
+use allotment_proto::internal::allot::{ClusterSubmission, JobUser};
 use bytes::Bytes;
 use prost::Message as _;
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use crate::core::spool::JobFileAccess;
-use crate::core::{OutputTransferError, TransferFile};
 use crate::edge::output_files::{OutputFiles, make_empty};
 use crate::edge::output_paths;
 use crate::edge::spool::ServedInput;
 use crate::file_chunks::CHUNK_BYTES_MAX;
+use crate::internal::core::spool::JobFileAccess;
+use crate::internal::core::{OutputTransferError, TransferFile};
+use crate::internal::store::logs::{ForwardedText, write_forwarded};
 use crate::owner;
-use crate::store::logs::{ForwardedText, write_forwarded};
 
 /// A request, which comes with data and returns data.
 #[derive(Debug, Serialize, Deserialize)]

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use super::operations::{FileError, FileOperation, OutputStep};
 use super::{FileHost, FileSession};
-use crate::core::{OutputTransfer, OutputTransferError};
 use crate::file_chunks::CHUNK_BYTES_MAX;
+use crate::internal::core::{OutputTransfer, OutputTransferError};
 
 /// The most steps in a batch. With the longest paths, they take about as much room as its data.
 const STEPS_MAX: usize = 128;

@@ -23,10 +23,10 @@ use tonic::transport::Endpoint;
 
 use super::links::{FRAME_LEN_MAX, HEARTBEAT, LINK_PATH, LinkFrame, SILENCE_MAX};
 use super::operations::{FileError, OpenFiles};
-use crate::core::spool::JobFileAccess;
 use crate::edge::service::BatchQueueService;
+use crate::internal::core::spool::JobFileAccess;
+use crate::internal::protocol::ORIGIN_HEADER;
 use crate::owner;
-use crate::protocol::ORIGIN_HEADER;
 
 const RETRY: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(50), Duration::from_secs(2));

@@ -8,9 +8,9 @@ use allotment_types::{ExponentialBackoff, FrameworkId};
 use futures_util::StreamExt as _;
 
 use super::{TransferAttemptError, TransferManifest};
-use crate::core::output_transfer::{self, WantedOutput};
-use crate::core::{OutputTransfer, OutputTransferError, TransferFile, plugins};
 use crate::edge::submit_files::output::OutputWriter;
+use crate::internal::core::output_transfer::{self, WantedOutput};
+use crate::internal::core::{OutputTransfer, OutputTransferError, TransferFile, plugins};
 
 /// The number of attempts to read a file, each resuming where the last one stopped, with a backoff
 /// from 0.1 s to 1.6 s. After that the whole transfer is retried.

@@ -8,7 +8,7 @@
 use std::borrow::Cow;
 
 use super::{WORDS_MAX, is_word, word_length};
-use crate::table;
+use crate::internal::table;
 
 /// The common prefix and suffix of the words at one position of many rows.
 #[derive(Debug, Clone)]

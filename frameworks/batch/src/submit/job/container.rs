@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use allotment_classads::{AdExpression, AdValue};
 use allotment_images::ImageReference;
 use allotment_images::apptainer::{self, is_path};
-use allotment_proto::allot::{FileTransfer, JobContainer, JobService, JobSpec};
+use allotment_proto::internal::allot::{FileTransfer, JobContainer, JobService, JobSpec};
 
 use super::super::SubmitFileError;
 use super::super::commands::SubmitCommand;
@@ -15,8 +15,10 @@ use super::super::submit_host::SubmitPathKind;
 use super::super::values::{boolean, integer, list, unquoted};
 use super::parallel::PARALLEL;
 use super::{JobSpecBuilder, SubmitCommandReader, add_requirement, path_text};
-use crate::core::container::{JobContainerError, check_mount_point, check_network, check_service};
-use crate::core::output_transfer::is_inside_sandbox;
+use crate::internal::core::container::{
+    JobContainerError, check_mount_point, check_network, check_service,
+};
+use crate::internal::core::output_transfer::is_inside_sandbox;
 
 /// The commands that only apply to containers.
 const CONTAINER_COMMANDS: [SubmitCommand; 6] = [
@@ -318,7 +320,7 @@ fn reject_want_attributes(reader: &mut SubmitCommandReader<'_, '_>) {
 pub(super) fn universe_number(universe: &str) -> Option<u32> {
     match universe.to_ascii_lowercase().as_str() {
         "scheduler" | "7" => Some(7),
-        "java" | "10" => Some(crate::core::java::UNIVERSE),
+        "java" | "10" => Some(crate::internal::core::java::UNIVERSE),
         "parallel" | "11" => Some(PARALLEL),
         "local" | "12" => Some(12),
         _ => None,

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use allotment_proto::allot::{JobJava, JobSpec};
+use allotment_proto::internal::allot::{JobJava, JobSpec};
 
 use super::super::commands::SubmitCommand;
 use super::super::quote;
 use super::super::values::unquoted;
 use super::{JobSpecBuilder, SubmitCommandReader, add_requirement, path_text};
-use crate::core::java::UNIVERSE;
+use crate::internal::core::java::UNIVERSE;
 
 impl JobSpecBuilder<'_> {
     pub(super) fn read_java(

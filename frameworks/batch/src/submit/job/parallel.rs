@@ -4,13 +4,13 @@
 //! Each `ProcRun` in `JobParallel::nodes` is a range of `count` consecutive nodes with the same
 //! `changes` to the job's description.
 
-use allotment_proto::allot::{ClusterSubmission, JobParallel, JobSpec, ProcRun};
+use allotment_proto::internal::allot::{ClusterSubmission, JobParallel, JobSpec, ProcRun};
 
 use super::super::commands::SubmitCommand;
 use super::super::spec;
 use super::super::values::unquoted;
 use super::{JobSpecBuilder, SubmitCommandReader};
-use crate::core::NODES_MAX;
+use crate::internal::core::NODES_MAX;
 
 /// HTCondor's number for the parallel universe.
 pub(super) const PARALLEL: u32 = 11;
@@ -49,13 +49,13 @@ impl JobSpecBuilder<'_> {
 /// A cluster has both parallel and other jobs.
 #[derive(Debug, thiserror::Error)]
 #[error("a parallel job needs its own cluster; set `executable` again before other jobs")]
-pub(in crate::submit) struct MixedParallelCluster;
+pub(in crate::internal::submit) struct MixedParallelCluster;
 
 /// Merges a parallel cluster into one job.
 ///
 /// # Errors
 /// The cluster also contains jobs that are not parallel.
-pub(in crate::submit) fn merge_nodes(
+pub(in crate::internal::submit) fn merge_nodes(
     cluster: &mut ClusterSubmission,
 ) -> Result<(), MixedParallelCluster> {
     if cluster.template.parallel.is_none() {

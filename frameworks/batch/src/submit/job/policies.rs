@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
-use allotment_proto::allot::{JobSpec, JobVariable, JobVariables};
+use allotment_proto::internal::allot::{JobSpec, JobVariable, JobVariables};
 
 use super::super::commands::{POLICIES, SubmitCommand, SubmitCommandSupport, classify};
 use super::super::error::SubmitValueError;
@@ -14,7 +14,7 @@ use super::super::values::{
 use super::{
     JobSpecBuilder, SubmitCommandReader, add_requirement, path_text, transfers, variables,
 };
-use crate::core::output_transfer::is_inside_sandbox;
+use crate::internal::core::output_transfer::is_inside_sandbox;
 
 /// A resource request: its command, its attribute and its parser.
 type ResourceRequestCommand = (
@@ -213,13 +213,13 @@ impl JobSpecBuilder<'_> {
         }
         spec.resources = variables(custom_resources);
         let gpus = reader.value(SubmitCommand::RequestGpus, |value| {
-            crate::submit::values::gpus(
+            crate::internal::submit::values::gpus(
                 evaluate(value, &custom_attributes)
                     .as_deref()
                     .unwrap_or(value),
             )
         });
-        crate::submit::spec::set_gpus(spec, gpus.unwrap_or_default());
+        crate::internal::submit::spec::set_gpus(spec, gpus.unwrap_or_default());
     }
 
     /// Adds the GPU requirements, which are matched against agent attributes. An agent without
@@ -235,7 +235,7 @@ impl JobSpecBuilder<'_> {
             let Some(source_text) = reader
                 .record_error(source_text)
                 .flatten()
-                .filter(|_| !crate::submit::spec::gpus(spec).is_zero())
+                .filter(|_| !crate::internal::submit::spec::gpus(spec).is_zero())
             else {
                 continue;
             };
@@ -340,7 +340,9 @@ fn add_alternative(policies: &mut Vec<(String, String)>, attribute: &str, condit
 
 /// Parses concurrency limits such as `sw_licence, db:2`: names, and the amount of each that a job
 /// consumes.
-pub(in crate::submit) fn limits(value: &str) -> Result<Option<JobVariables>, SubmitValueError> {
+pub(in crate::internal::submit) fn limits(
+    value: &str,
+) -> Result<Option<JobVariables>, SubmitValueError> {
     let mut items: Vec<JobVariable> = Vec::new();
     for item in list(unquoted(value)) {
         let (name, amount) = item.split_once(':').unwrap_or((item, "1"));

@@ -1,12 +1,12 @@
 //! The submit commands `deferral_…` and `cron_…`. They become policies of the job.
 
 use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
-use allotment_proto::allot::{JobSpec, JobVariable};
+use allotment_proto::internal::allot::{JobSpec, JobVariable};
 
 use super::super::commands::START_TIMES;
 use super::super::values::unquoted;
 use super::{JobSpecBuilder, SubmitCommandReader};
-use crate::core::deferral::{CRON_ATTRIBUTES, cron_times, has_start_time};
+use crate::internal::core::deferral::{CRON_ATTRIBUTES, cron_times, has_start_time};
 
 /// HTCondor's defaults, which scripts read from the job's ad.
 const DEFAULTS: [(&str, &str); 2] = [("DeferralWindow", "0"), ("DeferralPrepTime", "300")];

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use allotment_proto::allot::{FileTransfer, JobSpec};
+use allotment_proto::internal::allot::{FileTransfer, JobSpec};
 
 use super::super::commands::SubmitCommand;
 use super::super::error::SubmitPathError;
@@ -11,7 +11,7 @@ use super::super::values::{boolean, list, unquoted};
 use super::{
     JobSpecBuilder, SubmitCommandReader, add_requirement, parse_sandbox_paths, path_text, variables,
 };
-use crate::core::plugins::{CURL, scheme};
+use crate::internal::core::plugins::{CURL, scheme};
 
 /// Keeps a URL as it is, and converts a path or a `file://` URL to an absolute path.
 pub(super) fn resolve_location(directory: &str, source_text: &str) -> String {

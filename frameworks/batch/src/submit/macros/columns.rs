@@ -10,11 +10,11 @@ use super::error::MacroExpansionError;
 
 /// A reference that differs between jobs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::submit) struct MacroColumn {
+pub(in crate::internal::submit) struct MacroColumn {
     /// As it is written.
-    pub(in crate::submit) reference: String,
+    pub(in crate::internal::submit) reference: String,
     /// It occurs only where the value is copied, never where it is interpreted.
-    pub(in crate::submit) is_text: bool,
+    pub(in crate::internal::submit) is_text: bool,
 }
 
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ pub(super) struct Tracking {
 impl Macros<'_> {
     /// Runs `build` with `values` in place of the first `columns`. Also returns the columns as
     /// `build` updated them, and the number of random values that it drew.
-    pub(in crate::submit) fn with_columns<T>(
+    pub(in crate::internal::submit) fn with_columns<T>(
         &self,
         columns: &[MacroColumn],
         values: Vec<String>,

@@ -7,7 +7,7 @@ use super::error::{MacroExpansionError, MacroFunctionError};
 use super::format::{format_int, format_real, format_text};
 use super::text::{PathParts, substr, unquote};
 use super::{DEPTH_MAX, Macros, is_name, shorten};
-use crate::submit::spec::{NODE_PLACEHOLDER, PROC_PLACEHOLDER};
+use crate::internal::submit::spec::{NODE_PLACEHOLDER, PROC_PLACEHOLDER};
 
 impl Macros<'_> {
     pub(super) fn expand_at(

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use allotment_batch::core::{
+use allotment_batch::internal::core::{
     QueueCore, QueueEffect, QueueEffects, QueueInput, QueueRecord, QueueSettings, StoredQueue,
 };
 use allotment_framework_sdk::api::TaskState;

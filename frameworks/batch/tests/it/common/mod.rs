@@ -5,16 +5,18 @@
 
 mod in_cluster;
 
-use allotment_batch::core::job::JobKey;
-use allotment_batch::core::{
+use allotment_batch::internal::core::job::JobKey;
+use allotment_batch::internal::core::{
     FinishedJob, JobAction, OutputTransfer, QueueCore, QueueEffect, QueueEffects, QueueInput,
     QueueRecord, QueueReply, QueueSettings, StoredQueue,
 };
-use allotment_batch::store::QueueStore;
-use allotment_batch::submit::{self, LocalSubmitEnvironment, Submission, SubmitFileError};
+use allotment_batch::internal::store::QueueStore;
+use allotment_batch::internal::submit::{
+    self, LocalSubmitEnvironment, Submission, SubmitFileError,
+};
 use allotment_framework_sdk::api::{Reason, Source, TaskState};
 use allotment_framework_sdk::{Call, Offer, Task, Update};
-use allotment_proto::allot::{
+use allotment_proto::internal::allot::{
     ClusterSubmission, JobSelection, JobSpec, ProcRun, SandboxFile, SandboxSummary,
     SubmitJobsRequest, TaskExit,
 };
@@ -44,7 +46,7 @@ pub(crate) fn expand_as(
 
 pub(crate) fn settings() -> QueueSettings {
     QueueSettings {
-        order: allotment_batch::core::JobOrder::FairShare,
+        order: allotment_batch::internal::core::JobOrder::FairShare,
         hostname: "here".to_owned(),
         default_memory_mib: 128,
         queue_max: 10_000,
@@ -56,7 +58,7 @@ pub(crate) fn settings() -> QueueSettings {
         container_user: Some("1000:1000".to_owned()),
         limits: [("db".to_owned(), 2000)].into(),
         unreachable_grace: std::time::Duration::from_secs(60),
-        sharing: allotment_batch::core::sharing::FileSharing::default(),
+        sharing: allotment_batch::internal::core::sharing::FileSharing::default(),
     }
 }
 

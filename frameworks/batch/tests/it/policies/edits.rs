@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use allotment_batch::core::usage::RunUsageSample;
-use allotment_batch::core::{JobAction, QueueInput, QueueReply};
-use allotment_proto::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
+use allotment_batch::internal::core::usage::RunUsageSample;
+use allotment_batch::internal::core::{JobAction, QueueInput, QueueReply};
+use allotment_proto::internal::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
 
 use super::submitted;
 use crate::common::{ClusterQueue, QueueDriver, TestQueue, key, settings};

@@ -1,7 +1,7 @@
 //! Late materialization.
 
-use allotment_batch::core::{JobAction, QueueEffect, QueueInput, QueueSettings};
-use allotment_proto::allot::JobSelection;
+use allotment_batch::internal::core::{JobAction, QueueEffect, QueueInput, QueueSettings};
+use allotment_proto::internal::allot::JobSelection;
 
 use super::edits::edit;
 use super::submitted;

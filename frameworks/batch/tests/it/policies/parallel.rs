@@ -1,6 +1,6 @@
 //! Parallel jobs: all nodes or none.
 
-use allotment_batch::core::{JobAction, QueueInput};
+use allotment_batch::internal::core::{JobAction, QueueInput};
 use allotment_framework_sdk::api::Reason;
 use allotment_framework_sdk::{Call, Task};
 

@@ -1,7 +1,7 @@
 //! Initial directory or sandbox, and what an eviction means for each.
 
-use allotment_batch::core::sharing::FileSharing;
-use allotment_batch::core::{JobAction, QueueInput, QueueSettings};
+use allotment_batch::internal::core::sharing::FileSharing;
+use allotment_batch::internal::core::{JobAction, QueueInput, QueueSettings};
 use allotment_framework_sdk::api::TaskState;
 use allotment_framework_sdk::{Call, Update};
 use allotment_types::TaskId;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use allotment_batch::core::{QueueInput, QueueRecord, QueueReply};
-use allotment_proto::allot::{JobSelection, JobSpec};
+use allotment_batch::internal::core::{QueueInput, QueueRecord, QueueReply};
+use allotment_proto::internal::allot::{JobSelection, JobSpec};
 use allotment_proto::policy::{RunTime, TaskPolicy};
 use allotment_test_cluster::{Behavior, TestAgentSpec};
 

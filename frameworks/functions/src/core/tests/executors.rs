@@ -1,8 +1,8 @@
 //! The test is also the client of a Python executor.
 
 use super::*;
-use crate::definition::{OPTIONS_TAG, PYTHON_RUNTIME, WorkerOptions};
 use crate::executor::REPLY_ID;
+use crate::internal::definition::{DefinitionFormat, PYTHON_RUNTIME};
 
 fn peer(id: u64) -> LinkPeer {
     LinkPeer::Map {
@@ -16,7 +16,7 @@ fn definition(runtime: &str, options: &str) -> Definition {
         role: Some("a".into()),
         runtime: runtime.into(),
         cpus: Some(1.0),
-        tags: [(OPTIONS_TAG.into(), options.into())].into(),
+        worker_options: serde_json::from_str(options).unwrap(),
         ..Definition::default()
     }
 }
@@ -99,11 +99,11 @@ fn options_that_would_have_no_effect_or_lend_an_account_are_rejected() {
         r#"{"host_user": "a"}"#,
         r#"{"image": "a"}"#,
         r#"{"gpus": 1.5}"#,
-        r#"{"gpu": 1}"#,
     ] {
         assert!(
-            WorkerOptions::of(&definition("provided", options)).is_err(),
+            DefinitionFormat::accept(&mut definition("provided", options)).is_err(),
             "{options}"
         );
     }
+    assert!(serde_json::from_str::<Definition>(r#"{"worker_options": {"gpu": 1}}"#).is_err());
 }

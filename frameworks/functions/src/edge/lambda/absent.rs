@@ -10,9 +10,9 @@ use serde_json::json;
 
 use super::functions::LambdaReply;
 use super::{LambdaFunctionName, fields, unknown};
-use crate::definition::arn;
 use crate::edge::Functions;
 use crate::edge::access::FunctionsApiCall;
+use crate::internal::definition::arn;
 
 /// The path of each list, and the key of its items.
 const CLUSTER_LISTS: [(&str, &str); 3] = [

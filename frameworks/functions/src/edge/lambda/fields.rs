@@ -11,8 +11,8 @@ use serde_json::{Map, Value, json};
 
 use super::{LambdaApiError, unsupported};
 use crate::archive::hash;
-use crate::definition::{Code, Definition, FunctionView, arn};
 use crate::edge::Functions;
+use crate::internal::definition::{Code, Definition, FunctionView, arn};
 
 /// A JSON object whose fields are taken one by one. [`Self::finish`] rejects the rest by name.
 #[derive(Debug, Clone)]

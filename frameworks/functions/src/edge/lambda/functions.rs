@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 use super::fields::{self, LambdaRequestFields};
 use super::{LambdaApiError, LambdaFunctionName, plain_name};
 use crate::archive::ARCHIVE_LEN_MAX;
-use crate::core::{FunctionAction, StoredFunction};
-use crate::definition::{Code, Definition};
 use crate::edge::access::{FunctionsApiCall, exists};
+use crate::internal::core::{FunctionAction, StoredFunction};
+use crate::internal::definition::{Code, Definition};
 
 /// The tag that chooses the role of a new function.
 pub(super) const ROLE_TAG: &str = "allot:role";

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use super::fields::{LambdaRequestFields, time};
 use super::functions::{LambdaReply, ROLE_TAG};
 use super::{LambdaApiError, LambdaFunctionName};
-use crate::definition::{Definition, FunctionView, arn};
 use crate::edge::access::FunctionsApiCall;
+use crate::internal::definition::{Definition, DefinitionFormat, FunctionView, arn};
 use crate::trigger::{Cors, Http, Trigger};
 
 type LambdaStatusResult = Result<StatusCode, LambdaApiError>;
@@ -331,6 +331,13 @@ pub(super) async fn tags(
     ))
 }
 
+/// The tags for a change. Clients can set and remove the worker options as a tag, although no list
+/// shows it.
+fn editable_tags(definition: &mut Definition) -> &mut BTreeMap<String, String> {
+    DefinitionFormat::Tag.write(definition);
+    &mut definition.tags
+}
+
 pub(super) async fn tag(
     visit: FunctionsApiCall,
     LambdaFunctionName(name): LambdaFunctionName,
@@ -340,7 +347,7 @@ pub(super) async fn tag(
     fields.finish()?;
     clear(&visit, &name, |definition| {
         definition.role = tags.get(ROLE_TAG).cloned();
-        definition.tags.extend(tags);
+        editable_tags(definition).extend(tags);
     })
     .await
 }
@@ -356,7 +363,7 @@ pub(super) async fn untag(
             .any(|(parameter, value)| parameter == "tagKeys" && value == tag)
     };
     clear(&visit, &name, |definition| {
-        definition.tags.retain(|tag, _| !is_named(tag))
+        editable_tags(definition).retain(|tag, _| !is_named(tag))
     })
     .await
 }

@@ -5,6 +5,8 @@
 
 use std::borrow::Cow;
 
+use allotment_proto::internal::platform::{self, Platform};
+
 use crate::core::app::AppDefinition;
 use crate::core::constraint::ConstraintFields;
 use crate::core::container::AppVolume;
@@ -15,7 +17,6 @@ use crate::core::secret::AppEnvValue;
 
 const SLOT: &str = ".Task.Slot";
 const ARCHITECTURE: &str = ".Node.Platform.Architecture";
-const PLATFORM_ATTRIBUTE: &str = "allot.platform";
 /// The actions that depend on the task, each with a value that is valid wherever the real ones are.
 const SAMPLES: [(&str, &str); 5] = [
     (SLOT, "1"),
@@ -155,11 +156,8 @@ pub(in crate::core) fn expand_for(
         ".Node.ID" => Some(task.agent.to_string()),
         ".Node.Hostname" => Some(task.host.clone()),
         ARCHITECTURE => {
-            let mut facts = agent.get(PLATFORM_ATTRIBUTE).unwrap_or_default().split(',');
-            (facts
-                .find_map(|it| it.strip_prefix("arch="))
-                .map(str::to_owned))
-            .or_else(|| sample(action))
+            let platform = Platform::parse(agent.get(platform::ATTRIBUTE));
+            platform.arch.map(str::to_owned).or_else(|| sample(action))
         }
         _ => None,
     };

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use allotment_routes::wire::DefinitionTraffic;
+use allotment_routes::internal::wire::DefinitionTraffic;
 use allotment_types::Timestamp;
 use serde_json::{Value, json};
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use allotment_routes::internal::timeout_entry;
 use allotment_types::Timestamp;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use prost::Message as _;
@@ -97,7 +98,8 @@ impl ServicesCore {
         // Only the master knows the routes of other frameworks and teams, so a client asks it with this.
         let definition = change.to.as_ref().map(|app| self.service_definition(app));
         if let Some(definition) = definition.filter(|it| !it.routes.is_empty()) {
-            view["serviceDefinition"] = BASE64_STANDARD.encode(definition.encode_to_vec()).into();
+            let encoded = timeout_entry::outgoing(definition).encode_to_vec();
+            view["serviceDefinition"] = BASE64_STANDARD.encode(encoded).into();
         }
         view
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use allotment_framework_sdk::Call;
-use allotment_routes::wire::{Canary, Route, ServiceDefinition};
+use allotment_routes::internal::wire::{Canary, Route, ServiceDefinition};
 use allotment_routes::{MASTER_AGENT_ID, ROUTES_EXECUTOR_ID};
 use serde_json::{Value, json};
 

@@ -13,7 +13,7 @@ use allotment_framework_sdk::scheduling::{
     OfferScheduler, OfferSet, SchedulingCall, SchedulingEvent, SchedulingOptions, VacateReply,
     VacateRequest, Waiting, Workload,
 };
-use allotment_routes::publisher::is_for_routes;
+use allotment_routes::internal::publisher::is_for_routes;
 use allotment_types::{AgentId, Role, TaskId, Timestamp};
 use serde_json::json;
 

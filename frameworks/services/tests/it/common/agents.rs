@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use allotment_framework_sdk::api::{Event, TaskState};
-use allotment_master::core::state::{MasterAgentRow, MasterStateParts, StateQuery};
-use allotment_master::core::{MasterReply, MasterRequest, MesosOperatorCommand};
+use allotment_master::internal::core::state::{MasterAgentRow, MasterStateParts, StateQuery};
+use allotment_master::internal::core::{MasterReply, MasterRequest, MesosOperatorCommand};
 use allotment_proto::convert::resources_to_wire;
 use allotment_proto::mesos::offer::{Operation, operation};
-use allotment_routes::wire::DefinitionTraffic;
+use allotment_routes::internal::wire::DefinitionTraffic;
 use allotment_services::core::ServicesInput;
 use allotment_services::core::constraint::ConstraintFields;
 use allotment_services::core::why::AgentCapacity;

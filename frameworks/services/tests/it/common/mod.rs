@@ -19,7 +19,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use allotment_framework_sdk::{Call, Capability, Config, Extras};
-use allotment_routes::wire::ServiceDefinition;
+use allotment_routes::internal::wire::ServiceDefinition;
 use allotment_services::ServicesConfig;
 use allotment_services::core::events::MarathonEvent;
 use allotment_services::core::health::HealthProbeOutcome;

@@ -3,7 +3,7 @@
 //! update is acknowledged at once.
 
 use allotment_framework_sdk::api::{Call, Event, Operation, Task, TaskState, Update};
-use allotment_routes::wire::ServiceDefinitions;
+use allotment_routes::internal::wire::ServiceDefinitions;
 use allotment_services::core::ServicesEffect;
 use allotment_types::AgentId;
 

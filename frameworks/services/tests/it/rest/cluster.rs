@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use allotment_proto::allot::agent_client::AgentClient;
-use allotment_proto::allot::{self, agent_message, master_message};
+use allotment_proto::internal::allot::agent_client::AgentClient;
+use allotment_proto::internal::allot::{self, agent_message, master_message};
 use allotment_proto::{convert, mesos};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -1,7 +1,7 @@
 //! An update pauses with its canaries, and is promoted or rolled back.
 
 use allotment_framework_sdk::api::TaskState;
-use allotment_routes::wire::{Canary, DefinitionTraffic};
+use allotment_routes::internal::wire::{Canary, DefinitionTraffic};
 use allotment_types::TaskId;
 use serde_json::{Value, json};
 

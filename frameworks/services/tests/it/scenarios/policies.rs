@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use allotment_framework_sdk::api::TaskState;
-use allotment_routes::wire::DefinitionTraffic;
+use allotment_routes::internal::wire::DefinitionTraffic;
 use allotment_services::core::ServicesInput;
 use serde_json::{Value, json};
 

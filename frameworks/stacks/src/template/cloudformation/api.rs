@@ -1,6 +1,6 @@
 //! API Gateway's resources, which become the HTTP triggers of functions.
 
-use allotment_functions::definition::REGION;
+use allotment_functions::internal::definition::REGION;
 use allotment_functions::trigger::{GatewayPayloadFormat, Http, Trigger};
 
 use super::{CloudFormationClass, CloudFormationReader, NO_AUTHORIZERS, NO_IAM};

@@ -1,6 +1,6 @@
 //! `AWS::Serverless::Function` and `AWS::Lambda::Function`, with their code, layers and aliases.
 
-use allotment_functions::definition::{Code, Definition};
+use allotment_functions::internal::definition::{Code, Definition};
 use allotment_functions::trigger::{Http, Trigger};
 
 use super::{CloudFormationClass, CloudFormationReader, NO_IAM};

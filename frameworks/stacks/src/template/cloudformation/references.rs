@@ -1,6 +1,6 @@
 //! The return values of `Ref` and `Fn::GetAtt`, also for the resources that SAM implies.
 
-use allotment_functions::definition::{ACCOUNT, REGION, arn};
+use allotment_functions::internal::definition::{ACCOUNT, REGION, arn};
 
 use super::function::name_in;
 use super::{CloudFormationClass, CloudFormationReader, NO_IAM, api, class};

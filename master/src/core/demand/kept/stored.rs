@@ -11,8 +11,8 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{KeptRoom, NOTICE_TIME, RoomOwner};
-use crate::core::demand::{ClusterDemand, DemandEntryId};
-use crate::core::registry::StoreNamespace;
+use crate::internal::core::demand::{ClusterDemand, DemandEntryId};
+use crate::internal::core::registry::StoreNamespace;
 
 pub(crate) const NAMESPACE: &str = "allotment/kept-room";
 /// Keeps one commit far below the size of a log entry.
@@ -87,7 +87,11 @@ fn read_room(now: Timestamp, number: u64, value: &[u8]) -> Option<KeptRoom> {
 
 impl ClusterDemand {
     /// Keeps the rooms of the last leader until their frameworks have had time to return.
-    pub(in crate::core) fn restore_kept_rooms(&mut self, now: Timestamp, stored: &StoreNamespace) {
+    pub(in crate::internal::core) fn restore_kept_rooms(
+        &mut self,
+        now: Timestamp,
+        stored: &StoreNamespace,
+    ) {
         let kept = &mut self.kept;
         for (number, entry) in stored
             .iter()
@@ -108,7 +112,9 @@ impl ClusterDemand {
         }
     }
 
-    pub(in crate::core) fn take_kept_room_commit(&mut self) -> Option<allot::StoreCommitRequest> {
+    pub(in crate::internal::core) fn take_kept_room_commit(
+        &mut self,
+    ) -> Option<allot::StoreCommitRequest> {
         let writes = std::iter::from_fn(|| self.kept.writes.pending.pop_first());
         let operations = writes
             .take(BATCH_MAX)

@@ -11,8 +11,8 @@ use allotment_types::{Resources, Timestamp};
 use super::host::{ForecastCertainty, HostOccupant, RoomForecast};
 use super::search::{PlacementCandidate, PlannedTask};
 use super::{DemandPlanner, PlanningEntry, PlanningHost};
-use crate::core::agents::gpus::gpus_of;
-use crate::core::demand::HoldStage;
+use crate::internal::core::agents::gpus::gpus_of;
+use crate::internal::core::demand::HoldStage;
 
 /// Without declared run times, a hold counts only on tasks that are expected to end within this many
 /// times its own expected wait. Otherwise backfill could leave it waiting for a task that runs for weeks.

@@ -6,7 +6,7 @@ use allotment_types::{FrameworkId, Resources, Role};
 
 use super::order::SHARE_SCALE;
 use super::{DemandPlanner, PlanningEntry, PlanningHost};
-use crate::core::demand::statement::WaitingUnits;
+use crate::internal::core::demand::statement::WaitingUnits;
 
 /// Every plan reviews every hold. On a large cluster the budget therefore also ends at this many,
 /// and guaranteed units are exempt from it only up to the second number.

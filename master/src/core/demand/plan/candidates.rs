@@ -7,9 +7,9 @@
 use allotment_types::ResourceName;
 
 use super::{DemandPlanner, PlanningHost};
-use crate::core::demand::LARGE_CLUSTER;
-use crate::core::demand::statement::WaitingShape;
-use crate::core::demand::summary::MainAmounts;
+use crate::internal::core::demand::LARGE_CLUSTER;
+use crate::internal::core::demand::statement::WaitingShape;
+use crate::internal::core::demand::summary::MainAmounts;
 
 /// On a large cluster, searches take samples once the plan has done this much work.
 const WORK_BEFORE_SAMPLING: usize = 10_000;

@@ -7,11 +7,11 @@ use std::time::Duration;
 use allotment_types::{Resources, Role};
 
 use super::{DemandPlanner, PlanningEntry, QuotaBlock, UNITS_MAX, WaitCause};
-use crate::core::demand::summary::MainAmounts;
-use crate::core::demand::{DemandHold, is_within};
+use crate::internal::core::demand::summary::MainAmounts;
+use crate::internal::core::demand::{DemandHold, is_within};
 
 /// How long other frameworks wait for one to use its offers and state the rest of its work.
-pub(in crate::core::demand) const SEQUEL_TIMEOUT: Duration = Duration::from_secs(1);
+pub(in crate::internal::core::demand) const SEQUEL_TIMEOUT: Duration = Duration::from_secs(1);
 /// With more starts than this, a large cluster is filled by ordinary offers. That is much faster, and
 /// wrong by at most one of its many agents.
 const LARGE_DIVISION_MAX: usize = 1024;

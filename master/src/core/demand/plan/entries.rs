@@ -8,7 +8,7 @@ use allotment_types::{FrameworkId, Resources, Role};
 use super::division::has_several_clients;
 use super::search::SearchScope;
 use super::{DemandPlanner, EntryOutcome, PlanningEntry, UNITS_MAX, WaitCause};
-use crate::core::demand::{DemandEntry, quota_charge};
+use crate::internal::core::demand::{DemandEntry, quota_charge};
 
 impl<'a> DemandPlanner<'a> {
     pub(super) fn planning_entries(

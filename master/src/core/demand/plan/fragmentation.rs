@@ -3,9 +3,9 @@
 use allotment_types::{Fixed, ResourceName};
 
 use super::{DemandPlanner, PlanningEntry};
-use crate::core::agents::gpus::gpus_of;
-use crate::core::demand::devices::free_for_other_teams;
-use crate::core::demand::summary::MainAmounts;
+use crate::internal::core::agents::gpus::gpus_of;
+use crate::internal::core::demand::devices::free_for_other_teams;
+use crate::internal::core::demand::summary::MainAmounts;
 
 /// A plan examines about this many agents to explain fragmentation. The entries
 /// after that get their cause without it.
@@ -13,15 +13,15 @@ const EXAMINED_MAX: usize = 2000;
 
 /// Where a resource is free that a waiting task cannot use.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::core::demand) struct Fragmentation {
+pub(in crate::internal::core::demand) struct Fragmentation {
     /// `gpus` for a task that needs them, and otherwise `cpus`.
-    pub(in crate::core::demand) name: ResourceName,
-    pub(in crate::core::demand) free: Fixed,
-    pub(in crate::core::demand) n_agents: usize,
+    pub(in crate::internal::core::demand) name: ResourceName,
+    pub(in crate::internal::core::demand) free: Fixed,
+    pub(in crate::internal::core::demand) n_agents: usize,
     /// The part of `free` on agents that lack the task's other resources.
-    pub(in crate::core::demand) stranded: Fixed,
+    pub(in crate::internal::core::demand) stranded: Fixed,
     /// The part on GPUs that other teams share.
-    pub(in crate::core::demand) of_other_teams: Fixed,
+    pub(in crate::internal::core::demand) of_other_teams: Fixed,
 }
 
 impl<'a> DemandPlanner<'a> {

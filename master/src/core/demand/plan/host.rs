@@ -8,10 +8,10 @@ use allotment_proto::policy::{RunTime, TaskPolicy};
 use allotment_types::{AgentId, FrameworkId, Resources, Role, TaskId, Timestamp};
 
 use super::backfill::{BackfillLimit, BackfillRule};
-use crate::core::agents::agent::MasterAgent;
-use crate::core::demand::devices::PlanningDevices;
-use crate::core::demand::snapshot::OccupantSource;
-use crate::core::demand::summary::{AgentSummary, MainAmounts};
+use crate::internal::core::agents::agent::MasterAgent;
+use crate::internal::core::demand::devices::PlanningDevices;
+use crate::internal::core::demand::snapshot::OccupantSource;
+use crate::internal::core::demand::summary::{AgentSummary, MainAmounts};
 
 /// A task without a declared run time is expected to run as long again as it has, and at least
 /// this long. Among younger tasks the agent with the fewest to wait for is therefore chosen.
@@ -23,23 +23,23 @@ const OVERRUN: Duration = Duration::from_secs(2);
 
 /// The unit of preemption: a task, or all tasks of a default executor.
 #[derive(Debug)]
-pub(in crate::core::demand) struct HostOccupant<'a> {
-    pub(in crate::core::demand) framework: &'a FrameworkId,
-    pub(in crate::core::demand) role: &'a Role,
-    pub(in crate::core::demand) tasks: Vec<&'a TaskId>,
-    pub(in crate::core::demand) resources: Resources,
-    pub(in crate::core::demand) policy: &'a TaskPolicy,
-    pub(in crate::core::demand) launched_at: Timestamp,
+pub(in crate::internal::core::demand) struct HostOccupant<'a> {
+    pub(in crate::internal::core::demand) framework: &'a FrameworkId,
+    pub(in crate::internal::core::demand) role: &'a Role,
+    pub(in crate::internal::core::demand) tasks: Vec<&'a TaskId>,
+    pub(in crate::internal::core::demand) resources: Resources,
+    pub(in crate::internal::core::demand) policy: &'a TaskPolicy,
+    pub(in crate::internal::core::demand) launched_at: Timestamp,
     /// Its framework ends it on request, and it has not been asked in this plan.
-    pub(in crate::core::demand) is_movable: bool,
+    pub(in crate::internal::core::demand) is_movable: bool,
     /// Its replacement has borrowed reserved room, so it ends soon.
-    pub(in crate::core::demand) is_replaced: bool,
-    pub(in crate::core::demand) running: bool,
-    pub(in crate::core::demand) stopping: bool,
+    pub(in crate::internal::core::demand) is_replaced: bool,
+    pub(in crate::internal::core::demand) running: bool,
+    pub(in crate::internal::core::demand) stopping: bool,
 }
 
 impl HostOccupant<'_> {
-    pub(in crate::core::demand) fn is_permanent(&self) -> bool {
+    pub(in crate::internal::core::demand) fn is_permanent(&self) -> bool {
         self.policy.run_time == RunTime::Unlimited && !self.stopping && !self.is_replaced
     }
 }
@@ -63,7 +63,7 @@ pub(super) struct RoomForecast {
 }
 
 #[derive(Debug)]
-pub(in crate::core::demand) struct PlanningHost<'a> {
+pub(in crate::internal::core::demand) struct PlanningHost<'a> {
     pub(super) id: &'a AgentId,
     /// This and `idle` are borrowed, because a plan changes few agents of a large cluster.
     pub(super) total: Cow<'a, Resources>,
@@ -101,7 +101,7 @@ struct HostTasks<'a> {
 }
 
 impl<'a> PlanningHost<'a> {
-    pub(in crate::core::demand) fn new(
+    pub(in crate::internal::core::demand) fn new(
         source: OccupantSource<'a>,
         agent: &'a MasterAgent,
         summary: &'a AgentSummary,

@@ -10,9 +10,9 @@ use allotment_types::{Resources, Role, Timestamp};
 
 use super::backfill::BackfillRule;
 use super::{DemandPlanner, PlanningEntry, WORK_MAX};
-use crate::core::demand::devices::with_devices;
-use crate::core::demand::kept::PlanningKeptRoom;
-use crate::core::demand::{DemandEntryId, DemandHold, HoldStage, quota_charge};
+use crate::internal::core::demand::devices::with_devices;
+use crate::internal::core::demand::kept::PlanningKeptRoom;
+use crate::internal::core::demand::{DemandEntryId, DemandHold, HoldStage, quota_charge};
 
 /// A borrower must end this long before the restart, to leave time for its start and its exit.
 const LENDING_MARGIN: Duration = Duration::from_secs(2);

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use allotment_allocator::Quota;
 use allotment_types::{Fixed, ResourceName, Resources, Role};
 
-use crate::core::demand::is_within;
+use crate::internal::core::demand::is_within;
 
 /// Why a quota keeps a unit from starting.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::core::demand) enum QuotaBlock {
+pub(in crate::internal::core::demand) enum QuotaBlock {
     /// With the unit, `role` would consume `needed`, which exceeds its limit.
     Limit { role: Role, needed: Resources },
     /// The cluster is `short` of `name` after the unused guarantees, such as that of `role`.
@@ -22,14 +22,14 @@ pub(in crate::core::demand) enum QuotaBlock {
 
 /// Consumption of unreserved resources.
 #[derive(Debug, Clone)]
-pub(in crate::core::demand) struct QuotaLedger<'a> {
-    pub(in crate::core::demand) quotas: &'a BTreeMap<Role, Quota>,
+pub(in crate::internal::core::demand) struct QuotaLedger<'a> {
+    pub(in crate::internal::core::demand) quotas: &'a BTreeMap<Role, Quota>,
     /// The consumption of each role with a quota, including its descendants.
     used: BTreeMap<Role, Resources>,
     /// The quota and consumption of each role that is below its guarantee of some resource.
     unmet: BTreeMap<&'a Role, (&'a Quota, Resources)>,
     /// `free` less `promised` is available. Promises may exceed what is free.
-    pub(in crate::core::demand) free: Resources,
+    pub(in crate::internal::core::demand) free: Resources,
     promised: Resources,
     /// The sum of all guarantees. No headroom is larger.
     guaranteed: Resources,
@@ -37,7 +37,7 @@ pub(in crate::core::demand) struct QuotaLedger<'a> {
 
 impl<'a> QuotaLedger<'a> {
     /// A ledger with nothing free.
-    pub(in crate::core::demand) fn new(
+    pub(in crate::internal::core::demand) fn new(
         quotas: &'a BTreeMap<Role, Quota>,
         consumed: impl Fn(&Role) -> Resources,
     ) -> Self {
@@ -67,7 +67,7 @@ impl<'a> QuotaLedger<'a> {
         self.unmet.len()
     }
 
-    pub(in crate::core::demand) fn charge(&mut self, role: &Role, amounts: &Resources) {
+    pub(in crate::internal::core::demand) fn charge(&mut self, role: &Role, amounts: &Resources) {
         self.promised.add(amounts);
         self.change_used(role, amounts, Resources::add);
     }
@@ -77,7 +77,7 @@ impl<'a> QuotaLedger<'a> {
         self.change_used(role, amounts, Resources::subtract);
     }
 
-    pub(in crate::core::demand) fn change_used(
+    pub(in crate::internal::core::demand) fn change_used(
         &mut self,
         role: &Role,
         amounts: &Resources,
@@ -101,7 +101,7 @@ impl<'a> QuotaLedger<'a> {
     }
 
     /// The roles with a quota from the top down to `role`.
-    pub(in crate::core::demand) fn path(
+    pub(in crate::internal::core::demand) fn path(
         &self,
         role: &Role,
     ) -> impl Iterator<Item = (Role, &Quota, &Resources)> {
@@ -149,7 +149,7 @@ impl<'a> QuotaLedger<'a> {
     }
 
     /// Checks that the unit leaves enough for the guarantees that `counts` selects.
-    pub(in crate::core::demand) fn check_headroom(
+    pub(in crate::internal::core::demand) fn check_headroom(
         &self,
         role: &Role,
         charge: &Resources,

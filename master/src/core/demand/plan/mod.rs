@@ -50,7 +50,7 @@ use super::kept::PlanningKeptRoom;
 use super::statement::EligibleAgentGroups;
 use super::totals::OccupantTotals;
 use super::{DemandEntry, DemandEntryId, DemandHold, FrameworkDemand, HoldStage};
-use crate::core::tables::ClusterTables;
+use crate::internal::core::tables::ClusterTables;
 pub(super) use division::SEQUEL_TIMEOUT;
 pub(super) use fragmentation::Fragmentation;
 pub(super) use host::{HostOccupant, PlanningHost};
@@ -115,12 +115,12 @@ pub(super) struct DemandPlan {
 }
 
 #[derive(Debug)]
-pub(in crate::core) struct PreemptionVictim {
-    pub(in crate::core) agent: AgentId,
-    pub(in crate::core) framework: FrameworkId,
-    pub(in crate::core) task: TaskId,
-    pub(in crate::core) for_role: Role,
-    pub(in crate::core) for_size: Resources,
+pub(in crate::internal::core) struct PreemptionVictim {
+    pub(in crate::internal::core) agent: AgentId,
+    pub(in crate::internal::core) framework: FrameworkId,
+    pub(in crate::internal::core) task: TaskId,
+    pub(in crate::internal::core) for_role: Role,
+    pub(in crate::internal::core) for_size: Resources,
 }
 
 /// An entry during planning.

@@ -26,7 +26,7 @@ pub(super) struct ShareNode {
 
 /// All lists of amounts are in thousandths, in the order of `names`.
 #[derive(Debug)]
-pub(in crate::core::demand) struct PlannerShares<'a> {
+pub(in crate::internal::core::demand) struct PlannerShares<'a> {
     allocator: &'a dyn Allocator,
     policy: &'a dyn SharePolicy,
     /// The resources that count in shares.
@@ -38,7 +38,10 @@ pub(in crate::core::demand) struct PlannerShares<'a> {
 }
 
 impl<'a> PlannerShares<'a> {
-    pub(in crate::core::demand) fn new(total: &Resources, allocator: &'a dyn Allocator) -> Self {
+    pub(in crate::internal::core::demand) fn new(
+        total: &Resources,
+        allocator: &'a dyn Allocator,
+    ) -> Self {
         let mut names: Vec<ResourceName> = total.scalars().map(|(name, _)| name.clone()).collect();
         names.dedup();
         let mut shares = Self {
@@ -95,7 +98,7 @@ impl<'a> PlannerShares<'a> {
         leaf
     }
 
-    pub(in crate::core::demand) fn add(
+    pub(in crate::internal::core::demand) fn add(
         &mut self,
         framework: &'a FrameworkId,
         role: &'a Role,

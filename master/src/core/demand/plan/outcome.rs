@@ -5,23 +5,23 @@ use allotment_types::{AgentId, Role, Timestamp};
 use super::{Fragmentation, QuotaBlock};
 
 #[derive(Debug, Clone, Default)]
-pub(in crate::core::demand) struct EntryOutcome {
+pub(in crate::internal::core::demand) struct EntryOutcome {
     /// The cause for the first unit that cannot start.
-    pub(in crate::core::demand) cause: Option<WaitCause>,
-    pub(in crate::core::demand) remedy: WaitRemedy,
-    pub(in crate::core::demand) fragmentation: Option<Fragmentation>,
+    pub(in crate::internal::core::demand) cause: Option<WaitCause>,
+    pub(in crate::internal::core::demand) remedy: WaitRemedy,
+    pub(in crate::internal::core::demand) fragmentation: Option<Fragmentation>,
     /// An agent on which the unit would fit if its room were not reserved.
-    pub(in crate::core::demand) held_agent: Option<AgentId>,
+    pub(in crate::internal::core::demand) held_agent: Option<AgentId>,
     /// Quotas would admit it but for earlier holds.
-    pub(in crate::core::demand) is_quota_held: bool,
+    pub(in crate::internal::core::demand) is_quota_held: bool,
     /// Some unit fits now.
-    pub(in crate::core::demand) fits: bool,
+    pub(in crate::internal::core::demand) fits: bool,
     /// Some unit within a guarantee cannot start.
-    pub(in crate::core::demand) is_starved: bool,
+    pub(in crate::internal::core::demand) is_starved: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::core::demand) enum WaitCause {
+pub(in crate::internal::core::demand) enum WaitCause {
     /// Room is reserved, with a start time if the awaited tasks declared theirs.
     Reserved {
         agent: AgentId,
@@ -52,7 +52,7 @@ pub(in crate::core::demand) enum WaitCause {
 
 /// A change of the sharing settings that would help, in addition to what the cause implies.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(in crate::core::demand) enum WaitRemedy {
+pub(in crate::internal::core::demand) enum WaitRemedy {
     #[default]
     None,
     EnablePreemption,
@@ -69,7 +69,7 @@ pub(in crate::core::demand) enum WaitRemedy {
 
 impl EntryOutcome {
     /// Whether the entry takes resources as they become free.
-    pub(in crate::core::demand) fn is_contending(&self) -> bool {
+    pub(in crate::internal::core::demand) fn is_contending(&self) -> bool {
         matches!(
             self.cause,
             Some(WaitCause::Queued | WaitCause::Reserved { .. } | WaitCause::Yielding { .. })

@@ -2,7 +2,7 @@
 
 use super::units::{PlannedUnit, StartOffer};
 use super::{DemandPlanner, PlanningEntry, QuotaBlock, QuotaLedger, WaitCause, WaitRemedy};
-use crate::core::demand::{DemandHold, HoldStage, is_within};
+use crate::internal::core::demand::{DemandHold, HoldStage, is_within};
 
 impl<'a> DemandPlanner<'a> {
     /// Whether quotas let the unit start.

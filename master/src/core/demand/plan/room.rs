@@ -11,7 +11,7 @@ use super::budget::could_use;
 use super::host::{ForecastCertainty, RoomForecast};
 use super::search::{PlannedTask, SearchScope};
 use super::{DemandPlanner, PlanningEntry, PlanningHost, WaitCause, WaitRemedy};
-use crate::core::demand::{DemandHold, HoldClaim};
+use crate::internal::core::demand::{DemandHold, HoldClaim};
 
 /// The most alternate agents of one hold.
 const ALTERNATES_MAX: usize = 2;

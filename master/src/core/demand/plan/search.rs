@@ -9,8 +9,8 @@ use allotment_types::{ResourceName, Resources};
 pub(super) use super::candidates::SearchScope;
 use super::host::{ForecastCertainty, PlanningHost, RoomForecast};
 use super::{DemandPlanner, PlanningEntry};
-use crate::core::demand::HoldClaim;
-use crate::core::demand::devices::free_gpus;
+use crate::internal::core::demand::HoldClaim;
+use crate::internal::core::demand::devices::free_gpus;
 
 /// The placement of one task.
 #[derive(Debug, Clone, Default)]

@@ -9,8 +9,8 @@ use allotment_types::AgentId;
 use super::search::{PlannedTask, SearchScope};
 use super::units::{PlannedUnit, StartOffer};
 use super::{DemandPlanner, PlanningEntry};
-use crate::core::agents::gpus::gpus_of;
-use crate::core::demand::{DemandHold, HoldClaim, HoldStage};
+use crate::internal::core::agents::gpus::gpus_of;
+use crate::internal::core::demand::{DemandHold, HoldClaim, HoldStage};
 
 /// A unit that fits and is not launched on ordinary offers for this long gets an earmarked one.
 const ORDINARY_OFFER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::hierarchy::{LeafDemand, ServingOrder, TieBreak, TurnClass};
 use super::{DemandPlanner, PlanningEntry, UNITS_MAX, WORK_MAX};
-use crate::core::demand::summary::MainAmounts;
+use crate::internal::core::demand::summary::MainAmounts;
 
 /// By leaf: a host that has room for its next unit, and that unit's amounts.
 type FittingUnits = BTreeMap<usize, (usize, MainAmounts)>;

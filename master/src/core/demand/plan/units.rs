@@ -7,8 +7,8 @@ use super::backfill::BackfillRule;
 use super::division::ContendedRoom;
 use super::search::PlannedTask;
 use super::{DemandPlanner, PlanningEntry, QuotaLedger};
-use crate::core::demand::devices::without_devices;
-use crate::core::demand::{DemandHold, HoldClaim, HoldStage};
+use crate::internal::core::demand::devices::without_devices;
+use crate::internal::core::demand::{DemandHold, HoldClaim, HoldStage};
 
 /// How a unit that can start gets its room.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use super::host::HostOccupant;
 use super::ledger::covers;
 use super::search::{PlacementCandidate, PlannedTask, SearchScope};
 use super::{DemandPlanner, PlanningEntry, PreemptionVictim};
-use crate::core::demand::{HoldClaim, is_within, quota_charge};
+use crate::internal::core::demand::{HoldClaim, is_within, quota_charge};
 
 /// The harm of a preemption; less harm sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]

@@ -12,8 +12,8 @@ use allotment_types::{FrameworkId, Resources, Role, TaskId};
 use super::host::HostOccupant;
 use super::search::{PlannedTask, SearchScope};
 use super::{DemandPlanner, PlanningEntry};
-use crate::core::demand::devices::without_devices;
-use crate::core::demand::{DemandEntryId, DemandHold, is_within, quota_charge};
+use crate::internal::core::demand::devices::without_devices;
+use crate::internal::core::demand::{DemandEntryId, DemandHold, is_within, quota_charge};
 
 /// A younger task is not asked, so that every start gets some work done.
 const AGE_MIN: Duration = Duration::from_secs(5);
@@ -23,12 +23,12 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A request to end one task.
 #[derive(Debug, Clone)]
-pub(in crate::core::demand) struct YieldRequest {
-    pub(in crate::core::demand) framework: FrameworkId,
-    pub(in crate::core::demand) role: Role,
-    pub(in crate::core::demand) task: TaskId,
+pub(in crate::internal::core::demand) struct YieldRequest {
+    pub(in crate::internal::core::demand) framework: FrameworkId,
+    pub(in crate::internal::core::demand) role: Role,
+    pub(in crate::internal::core::demand) task: TaskId,
     /// The entry that waits for it.
-    pub(in crate::core::demand) for_entry: DemandEntryId,
+    pub(in crate::internal::core::demand) for_entry: DemandEntryId,
 }
 
 impl<'a> DemandPlanner<'a> {

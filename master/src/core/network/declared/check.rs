@@ -12,7 +12,7 @@ use prost::Message;
 use super::super::super::text::truncated;
 use super::super::labels::{is_dns_name, protocol};
 use super::super::range_from_wire;
-use crate::core::network::error::{DeclaredServiceError, ZoneDeclarationError};
+use crate::internal::core::network::error::{DeclaredServiceError, ZoneDeclarationError};
 
 /// The zones of the names that the master derives from tasks.
 const BUILT_IN: [&str; 3] = [DOMAIN, "mesos", "thisdcos.directory"];

@@ -137,7 +137,7 @@ impl Declarations {
 impl MasterNetworkState {
     /// Handles `Call.declaration`: sets the framework's zone, and adds, replaces or removes its
     /// services. Only a malformed zone or range rejects the call.
-    pub(in crate::core) fn on_declaration(
+    pub(in crate::internal::core) fn on_declaration(
         &mut self,
         cluster: ClusterTables<'_>,
         id: &FrameworkId,
@@ -178,7 +178,7 @@ impl MasterNetworkState {
     }
 
     /// The ports that offers must leave out, because declared services publish them.
-    pub(in crate::core) fn withheld_ports(&self) -> Ranges {
+    pub(in crate::internal::core) fn withheld_ports(&self) -> Ranges {
         let ports = self.services.declared_ports(NODE_PORTS);
         Ranges::new(ports.map(|port| (port.into(), port.into())))
     }
@@ -195,7 +195,7 @@ impl MasterNetworkState {
 
     /// Removes the zone of a removed framework. For any other framework with a zone, schedules a
     /// report of its problems.
-    pub(in crate::core) fn review_framework_zone(
+    pub(in crate::internal::core) fn review_framework_zone(
         &mut self,
         cluster: ClusterTables<'_>,
         id: &FrameworkId,

@@ -13,7 +13,7 @@ use super::super::MasterNetworkState;
 use super::super::durable::DeclaredClaim;
 use super::super::labels::{FrontendPort, NAME_LEN_MAX};
 use super::{NODE_PORTS, Zone, check, rows};
-use crate::core::network::error::{DeclaredServiceError, PortClashError};
+use crate::internal::core::network::error::{DeclaredServiceError, PortClashError};
 
 /// The maximum number of services of one framework.
 const SERVICES_MAX: usize = 20_000;

@@ -20,7 +20,7 @@ use super::service::DeclaredServiceState;
 
 impl MasterNetworkState {
     /// Sends each framework all of its problems, if they have changed.
-    pub(in crate::core) fn report_declared(&mut self, cluster: ClusterTables<'_>) {
+    pub(in crate::internal::core) fn report_declared(&mut self, cluster: ClusterTables<'_>) {
         for (id, zone) in &mut self.declared.zones {
             if !std::mem::take(&mut zone.needs_report) {
                 continue;

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use allotment_routes::internal::table::path_key;
+use allotment_routes::internal::wire::{IngressSettings, PathMatch, Route};
 use allotment_routes::route::wildcard_of;
-use allotment_routes::table::path_key;
-use allotment_routes::wire::{IngressSettings, PathMatch, Route};
 use allotment_types::Timestamp;
 
 use super::super::super::registry::StoreNamespace;

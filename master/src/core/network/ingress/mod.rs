@@ -16,11 +16,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_proto::mesos;
 use allotment_proto::scheduler::event;
-use allotment_routes::route::ROUTES_MAX;
-use allotment_routes::wire::{
+use allotment_routes::internal::timeout_entry;
+use allotment_routes::internal::wire::{
     DefinitionStatus, DefinitionTraffic, IngressAddresses, IngressSettings, ServiceDefinition,
     ServiceDefinitions, definition_status, ingress_addresses,
 };
+use allotment_routes::route::ROUTES_MAX;
 use allotment_routes::{MASTER_AGENT_ID, ROUTES_EXECUTOR_ID};
 use allotment_types::{AgentId, FrameworkId, Timestamp};
 use prost::Message as _;
@@ -181,13 +182,13 @@ impl IngressState {
 
 impl MasterNetworkState {
     /// Handles a framework's MESSAGE with definitions. An empty one asks for the complete status.
-    pub(in crate::core) fn on_definitions(
+    pub(in crate::internal::core) fn on_definitions(
         &mut self,
         cluster: ClusterTables<'_>,
         framework: &FrameworkId,
         data: &[u8],
     ) -> Result<(), prost::DecodeError> {
-        let message = ServiceDefinitions::decode(data)?;
+        let message = timeout_entry::incoming(ServiceDefinitions::decode(data)?);
         let ingress = &mut self.ingress;
         if ingress.followers.insert(framework.clone()) || data.is_empty() {
             let routes = of_framework(&ingress.routes, framework);
@@ -338,7 +339,10 @@ impl MasterNetworkState {
     }
 
     /// Passes on request counts, each with the id of its definition as the key.
-    pub(in crate::core) fn on_ingress_traffic(&mut self, traffic: Vec<DefinitionTraffic>) {
+    pub(in crate::internal::core) fn on_ingress_traffic(
+        &mut self,
+        traffic: Vec<DefinitionTraffic>,
+    ) {
         for counts in traffic {
             if let Some((framework, key)) = split_id(&counts.key) {
                 let counts = DefinitionTraffic {
@@ -356,7 +360,7 @@ impl MasterNetworkState {
     }
 
     /// Sends frameworks the changes of their status.
-    pub(in crate::core) fn report_definitions(&mut self, cluster: ClusterTables<'_>) {
+    pub(in crate::internal::core) fn report_definitions(&mut self, cluster: ClusterTables<'_>) {
         let ingress = &mut self.ingress;
         if std::mem::take(&mut ingress.have_addresses_changed) {
             let addresses = ingress.addresses();

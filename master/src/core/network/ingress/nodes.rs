@@ -1,8 +1,8 @@
 //! The operator's settings, and the agents that they pick.
 
 use allotment_proto::convert::attribute_from_wire;
+use allotment_routes::internal::wire::{ConfigureIngressRequest, IngressGroup, IngressSettings};
 use allotment_routes::node_record;
-use allotment_routes::wire::{ConfigureIngressRequest, IngressGroup, IngressSettings};
 use allotment_types::{AgentId, AttributeValue};
 
 use super::super::super::agents::agent::MasterAgent;
@@ -37,7 +37,7 @@ fn is_member(group: &IngressGroup, agent: &MasterAgent) -> bool {
 
 impl MasterNetworkState {
     /// Replaces the settings, and returns them with their new version.
-    pub(in crate::core) fn configure_ingress(
+    pub(in crate::internal::core) fn configure_ingress(
         &mut self,
         cluster: ClusterTables<'_>,
         request: ConfigureIngressRequest,

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use allotment_routes::route::{ANY_HOST, ROUTES_MAX, RouteError};
+use allotment_routes::internal::wire::{Route, ServiceDefinition};
+use allotment_routes::route::{ANY_HOST, ROUTES_MAX, RouteError, TIMEOUT_MAX};
 use allotment_routes::team_of;
-use allotment_routes::wire::{Route, ServiceDefinition};
 use allotment_types::FrameworkId;
 use prost::Message as _;
 
@@ -26,6 +26,11 @@ const ALL_LEN_MAX: usize = 10 << 20;
 enum RouteRejection {
     #[error(transparent)]
     Invalid(#[from] RouteError),
+    #[error(
+        "its response timeout is {seconds} s, and the limit is {} s; shorten it",
+        TIMEOUT_MAX.as_secs()
+    )]
+    Timeout { seconds: u32 },
     #[error("its service {service} is not one of its framework's; name one in its own domain")]
     ForeignService { service: String },
     #[error(
@@ -60,6 +65,14 @@ pub(super) fn claimants<'a>(
             },
         )
     })
+}
+
+fn check_timeout(route: &Route) -> Result<(), RouteRejection> {
+    let seconds = route.response_timeout_seconds;
+    match u64::from(seconds) <= TIMEOUT_MAX.as_secs() {
+        true => Ok(()),
+        false => Err(RouteRejection::Timeout { seconds }),
+    }
 }
 
 impl MasterNetworkState {
@@ -179,6 +192,7 @@ impl MasterNetworkState {
             let before = previous.or(Some(&stored));
             let checked = route.validate(definition).map_err(RouteRejection::from);
             let checked = checked
+                .and_then(|()| check_timeout(route))
                 .and_then(|()| self.check_service(&framework, route))
                 .and_then(|()| self.check_claims(cluster, (route, &claimant), before));
             match checked {
@@ -223,7 +237,7 @@ impl MasterNetworkState {
 
     /// The names of the routes that other routes or ports would keep from being published, each with
     /// the cause. The definition counts as a new version of the one with its kind and key.
-    pub(in crate::core) fn preview_routes(
+    pub(in crate::internal::core) fn preview_routes(
         &self,
         cluster: ClusterTables<'_>,
         definition: &ServiceDefinition,

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use allotment_routes::wire::{IngressSettings, Route, ServiceDefinition};
+use allotment_routes::internal::timeout_entry;
+use allotment_routes::internal::wire::{IngressSettings, Route, ServiceDefinition};
+use bytes::Bytes;
 use prost::Message;
 
 use super::super::durable::StoredNetworkValue;
@@ -73,8 +75,51 @@ impl StoredNetworkValue for StoredNode {
 
 impl StoredNetworkValue for StoredRoutes {
     const PREFIX: &'static str = ROUTES_PREFIX;
+
+    fn to_stored(&self) -> Bytes {
+        let mut stored = self.clone();
+        stored.definition = timeout_entry::outgoing(stored.definition);
+        stored.encode_to_vec().into()
+    }
+
+    fn from_stored(value: &[u8]) -> Option<Self> {
+        let mut stored = Self::decode(value).ok()?;
+        stored.definition = timeout_entry::incoming(stored.definition);
+        Some(stored)
+    }
 }
 
 impl StoredNetworkValue for HostClaim {
     const PREFIX: &'static str = "ingress-host/";
+}
+
+#[cfg(test)]
+mod tests {
+    use allotment_routes::wire as released;
+
+    use super::*;
+
+    /// The part of the value that has the routes, as 0.3.0 reads and writes it.
+    #[derive(Clone, PartialEq, Message)]
+    struct ReleasedRoutes {
+        #[prost(message, required, tag = "1")]
+        definition: released::ServiceDefinition,
+    }
+
+    #[test]
+    fn a_stored_timeout_survives_an_upgrade_and_a_rollback() {
+        let mut old = ReleasedRoutes::default();
+        old.definition.routes.push(released::Route {
+            task_ports: [("/timeout".to_owned(), 300)].into(),
+            ..Default::default()
+        });
+        let loaded = StoredRoutes::from_stored(&old.encode_to_vec()).unwrap();
+        let expected = Route {
+            response_timeout_seconds: 300,
+            ..Route::default()
+        };
+        assert_eq!(loaded.definition.routes, [expected]);
+        assert_eq!(ReleasedRoutes::decode(loaded.to_stored()).unwrap(), old);
+        assert_eq!(StoredRoutes::from_stored(&loaded.to_stored()), Some(loaded));
+    }
 }

@@ -7,11 +7,12 @@ mod size;
 mod validate;
 
 use allotment_allocator::Grant;
-use allotment_proto::allot::master_message::Message;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::master_message::Message;
 use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::offer::operation;
 use allotment_proto::mesos::task_status::Reason;
-use allotment_proto::{allot, details, mesos, scheduler};
+use allotment_proto::{details, mesos, scheduler};
 use allotment_types::{AgentId, ExecutorId, Fixed, FrameworkId, Resources, TaskId};
 
 use super::super::MasterCore;
@@ -52,7 +53,7 @@ impl MasterCore {
     }
 
     /// Launches the valid tasks that fit into the remaining accepted resources.
-    pub(in crate::core) fn launch(
+    pub(in crate::internal::core) fn launch(
         &mut self,
         id: &FrameworkId,
         accepted: &mut AcceptedResources,
@@ -141,7 +142,7 @@ impl MasterCore {
     ///
     /// # Errors
     /// Fails if the group is empty, because there is then no task to send a status update for.
-    pub(in crate::core) fn launch_group(
+    pub(in crate::internal::core) fn launch_group(
         &mut self,
         id: &FrameworkId,
         accepted: &mut AcceptedResources,
@@ -384,7 +385,7 @@ impl MasterCore {
     }
 
     /// Reports that a task was not launched, with a cluster event and a status update.
-    pub(in crate::core) fn reject_task(
+    pub(in crate::internal::core) fn reject_task(
         &mut self,
         id: &FrameworkId,
         agent: &AgentId,
@@ -430,7 +431,7 @@ impl MasterCore {
     ///
     /// This applies to native semantics only. In Mesos the framework receives `TASK_ERROR` instead,
     /// and assumes that the live task has died.
-    pub(in crate::core) fn reject_duplicate_task(
+    pub(in crate::internal::core) fn reject_duplicate_task(
         &mut self,
         id: &FrameworkId,
         task: &mesos::TaskId,
@@ -471,7 +472,7 @@ impl MasterCore {
 impl AcceptedResources {
     /// Subtracts a task's resources, and returns the part that was available. A task gets a copy of
     /// a shared volume even if none is left.
-    pub(in crate::core) fn take(&mut self, resources: &Resources) -> Resources {
+    pub(in crate::internal::core) fn take(&mut self, resources: &Resources) -> Resources {
         let mut available = resources.clone();
         for shortfall in self.remaining.shortfalls(resources) {
             available =

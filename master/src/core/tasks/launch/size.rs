@@ -3,12 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use allotment_proto::{CALL_LEN_MAX, MESSAGE_LEN_MAX, TASK_LEN_MAX, allot, mesos};
+use allotment_proto::internal::allot;
+use allotment_proto::{CALL_LEN_MAX, MESSAGE_LEN_MAX, TASK_LEN_MAX, mesos};
 use allotment_types::{ExecutorId, Role};
 use prost::Message;
 
-use crate::core::agents::agent::MasterAgent;
-use crate::core::frameworks::framework::MasterFramework;
+use crate::internal::core::agents::agent::MasterAgent;
+use crate::internal::core::frameworks::framework::MasterFramework;
 
 /// The bytes reserved in a launch message for ids and the agent's fields, in addition to
 /// descriptions.

@@ -18,17 +18,17 @@ use prost::Message;
 
 use self::error::LaunchFieldError;
 use super::size;
-use crate::core::agents::agent::MasterAgent;
-use crate::core::agents::equivalence::{self, DifferingField};
-use crate::core::agents::executors;
-use crate::core::agents::executors::MasterExecutor;
-use crate::core::agents::gpus::{GpuShare, gpus_of};
-use crate::core::frameworks::accept::AcceptedResources;
-use crate::core::frameworks::framework::MasterFramework;
-use crate::core::network::error::PublishPortsError;
-use crate::core::offers::operations::{PartialDiskError, check_whole_disks};
-use crate::core::resource_cache::ResourceCache;
-use crate::core::text::truncated;
+use crate::internal::core::agents::agent::MasterAgent;
+use crate::internal::core::agents::equivalence::{self, DifferingField};
+use crate::internal::core::agents::executors;
+use crate::internal::core::agents::executors::MasterExecutor;
+use crate::internal::core::agents::gpus::{GpuShare, gpus_of};
+use crate::internal::core::frameworks::accept::AcceptedResources;
+use crate::internal::core::frameworks::framework::MasterFramework;
+use crate::internal::core::network::error::PublishPortsError;
+use crate::internal::core::offers::operations::{PartialDiskError, check_whole_disks};
+use crate::internal::core::resource_cache::ResourceCache;
+use crate::internal::core::text::truncated;
 
 /// The longest task name, in bytes.
 const NAME_MAX: usize = 4096;

@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 
-use allotment_master::core::MasterInput;
-use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message;
+use allotment_master::internal::core::MasterInput;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message;
 use allotment_proto::mesos::{self, TaskState};
 use bytes::Bytes;
 

@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 
-use allotment_master::core::{ConnId, MasterInput};
-use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message;
+use allotment_master::internal::core::{ConnId, MasterInput};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::scheduler::{Call, Event, call, event};

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use allotment_master::core::{MasterReply, MasterRequest};
+use allotment_master::internal::core::{MasterReply, MasterRequest};
 use allotment_proto::allot::{
     self, DeclaredEndpoint, DeclaredPort, DeclaredService, NetworkEndpoint, ServiceDeclaration,
 };

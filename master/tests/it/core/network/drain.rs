@@ -1,6 +1,6 @@
 //! Drains with a deadline.
 
-use allotment_master::core::{MasterReply, MasterRequest, MasterRequestError};
+use allotment_master::internal::core::{MasterReply, MasterRequest, MasterRequestError};
 use allotment_proto::allot::set_agent_request::Activity;
 use allotment_proto::{allot, json, mesos};
 use serde_json::json;

@@ -1,9 +1,9 @@
 //! Definitions: names before any task, and the owners of hosts and ports.
 
-use allotment_master::core::{MasterReply, MasterRequest, network};
+use allotment_master::internal::core::{MasterReply, MasterRequest, network};
 use allotment_proto::mesos;
 use allotment_proto::scheduler::call;
-use allotment_routes::wire::{
+use allotment_routes::internal::wire::{
     ConfigureIngressRequest, DefinitionStatus, IngressGroup, IngressSettings, Route,
     ServiceDefinition, ServiceDefinitions,
 };
@@ -228,4 +228,17 @@ fn frameworks_learn_the_nodes_and_a_stale_change_of_the_settings_is_refused() {
     })
     .unwrap();
     assert_eq!(addresses(&mut s).len(), 0);
+}
+
+#[test]
+fn a_timeout_is_limited_in_either_form() {
+    let mut s = NetworkTestCluster::new(1);
+    let mut with_field = app("alpha", "web", "shop.example");
+    with_field.routes[0].response_timeout_seconds = 70_000;
+    s.define(with_field);
+    s.assert_rejected("/alpha/web", "timeout is 70000 s");
+    let mut with_entry = app("alpha", "web", "shop.example");
+    with_entry.routes[0].task_ports = [("/timeout".to_owned(), 80_000)].into();
+    s.define(with_entry);
+    s.assert_rejected("/alpha/web", "timeout is 80000 s");
 }

@@ -1,10 +1,11 @@
 //! Tasks with a lifecycle: validation, readiness and reconciliation.
 
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::lifecycle_status::Phase;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::lifecycle_status::Phase;
+use allotment_proto::mesos;
 use allotment_proto::mesos::agent_info::Feature;
 use allotment_proto::mesos::offer::{Operation, operation};
-use allotment_proto::{allot, mesos};
 
 use super::site::{BATCH, NetworkTestCluster, instance};
 

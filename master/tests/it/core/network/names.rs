@@ -2,8 +2,9 @@
 
 use std::net::Ipv4Addr;
 
-use allotment_master::core::MasterInput;
-use allotment_proto::{allot, convert, json, mesos};
+use allotment_master::internal::core::MasterInput;
+use allotment_proto::internal::allot;
+use allotment_proto::{convert, json, mesos};
 use serde_json::json;
 
 use super::super::cluster::resources;

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use allotment_master::core::{MasterRequest, network};
+use allotment_master::internal::core::{MasterRequest, network};
 use allotment_proto::allot;
 use serde_json::{Value, json};
 

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use allotment_proto::allot::{NetworkEndpoint, NetworkInterest};
+use allotment_master::internal::core::MasterInput;
+use allotment_proto::internal::allot::{
+    AgentMessage, NetworkEndpoint, NetworkInterest, agent_message,
+};
 use allotment_proto::partial_table::{PARTIAL_RECORD, TOPICS_MAX, Topic};
 use allotment_types::Random;
 use serde_json::json;
@@ -20,8 +23,11 @@ fn ask(s: &mut NetworkTestCluster, node: usize, limit: u32, added: &[usize], rem
     let mut interest = NetworkInterest::default();
     interest.whole_table_max = limit;
     (interest.added, interest.removed) = (topics(added), topics(removed));
-    s.c.core
-        .on_network_interest(s.nodes[node].ag.conn, &interest);
+    let message = Some(agent_message::Message::NetworkInterest(interest));
+    s.c.step(MasterInput::AgentMessage {
+        conn: s.nodes[node].ag.conn,
+        message: AgentMessage { message },
+    });
 }
 
 fn is_partial(s: &NetworkTestCluster, node: usize) -> bool {

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use allotment_master::core::{MasterReply, MasterRequest};
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message;
+use allotment_master::internal::core::{MasterReply, MasterRequest};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot::master_message::Message;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::scheduler::{Event, call};
-use allotment_proto::{allot, details, json};
+use allotment_proto::{details, json};
 use bytes::Bytes;
 use serde_json::{Value, json};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::mesos::{self, TaskState};
 use prost::Message as _;
 use serde_json::json;

@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::sync::mpsc::{Receiver, channel};
 
-use allotment_proto::allot::{AgentMessage, MasterMessage};
+use allotment_proto::internal::allot::{AgentMessage, MasterMessage};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinHandle;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use allotment_routes::internal::wire::{PathMatch, Route};
 use allotment_routes::route::{DEFAULT_GROUP, check_group, parse_host, parse_path};
-use allotment_routes::wire::{PathMatch, Route};
 
 use super::{AppRoutes, RouteTarget};
 use crate::core::app::AppDefinition;

@@ -11,8 +11,8 @@ mod rule;
 mod tests;
 mod traefik;
 
+use allotment_routes::internal::wire::Route;
 use allotment_routes::route::ROUTES_MAX;
-use allotment_routes::wire::Route;
 
 use crate::core::app::AppDefinition;
 use crate::core::options::{EXPOSE, IMAGE_PORT, INGRESS_PREFIX};

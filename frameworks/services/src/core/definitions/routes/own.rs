@@ -1,7 +1,7 @@
 //! The labels `ALLOT_INGRESS_…`.
 
+use allotment_routes::internal::wire::{CertificateSource, Route};
 use allotment_routes::route::{DEFAULT_GROUP, TIMEOUT_MAX, check_group};
-use allotment_routes::wire::{CertificateSource, Route};
 
 use super::{AppRoutes, RouteTarget};
 use crate::core::app::AppDefinition;

@@ -1,7 +1,7 @@
 //! Traefik's router rules, with `Host`, `Path`, `PathPrefix`, `&&`, `||` and parentheses.
 
+use allotment_routes::internal::wire::PathMatch;
 use allotment_routes::route::{ROUTES_MAX, RouteError, parse_host, parse_path};
-use allotment_routes::wire::PathMatch;
 
 const DEPTH_MAX: usize = 16;
 

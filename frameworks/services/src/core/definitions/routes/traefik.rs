@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use allotment_routes::internal::wire::{CertificateSource, PathMatch, Route};
 use allotment_routes::route::{ANY_HOST, DEFAULT_GROUP, check_group, parse_path};
-use allotment_routes::wire::{CertificateSource, PathMatch, Route};
 
 use super::rule::{self, RuleMatch};
 use super::{AppRoutes, RouteTarget};

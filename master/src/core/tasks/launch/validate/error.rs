@@ -4,7 +4,7 @@ use allotment_types::{AgentId, Fixed};
 
 /// Why a field of a task or executor is invalid. Messages begin with the field's path.
 #[derive(Debug, PartialEq, thiserror::Error)]
-pub(in crate::core::tasks::launch) enum LaunchFieldError {
+pub(in crate::internal::core::tasks::launch) enum LaunchFieldError {
     #[error("`{field}` is {nanoseconds} ns; give 0 or more, or omit it")]
     NegativeDuration { field: String, nanoseconds: i64 },
     #[error("`limits` include {name}; only cpus and mem can have limits")]

@@ -9,7 +9,7 @@ use allotment_proto::mesos::{self, check_info, health_check, volume};
 use allotment_types::{ResourceName, Resources};
 
 use super::error::LaunchFieldError;
-use crate::core::text::truncated;
+use crate::internal::core::text::truncated;
 
 pub(super) fn task(info: &mesos::TaskInfo, resources: &Resources) -> Result<(), LaunchFieldError> {
     let grace = info.kill_policy.and_then(|policy| policy.grace_period);

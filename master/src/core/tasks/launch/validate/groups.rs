@@ -4,7 +4,7 @@ use allotment_proto::allot::lifecycle::Stage;
 use allotment_proto::mesos::{self, agent_info::Feature};
 
 use super::error::LaunchFieldError;
-use crate::core::agents::agent::MasterAgent;
+use crate::internal::core::agents::agent::MasterAgent;
 
 /// The kind of task or executor that a container belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

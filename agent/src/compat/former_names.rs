@@ -1,9 +1,26 @@
-//! The names that methods had in release 0.1.0, so that programs written for it still compile.
+//! The names that methods and variants had in release 0.1.0. Each one stands for its successor.
+
+#![expect(non_upper_case_globals, reason = "they were variants")]
 
 use allotment_proto::mesos;
 use allotment_types::{FrameworkId, TaskId};
 
-use super::{AgentCore, ContainerId, ContainerLaunch, ExecCommand, ExecError};
+use super::agent_core::AgentCore;
+use crate::config::AgentConfigError;
+use crate::internal::core::{
+    ContainerId, ContainerLaunch, ExecCommand, ExecError, NestedCommandResult,
+};
+
+#[doc(hidden)]
+impl AgentConfigError {
+    pub const Folder: Self = Self::EmptyWorkDir;
+}
+
+#[doc(hidden)]
+impl NestedCommandResult {
+    pub const Now: Self = Self::Accepted;
+    pub const Already: Self = Self::AlreadyDone;
+}
 
 impl AgentCore {
     #[doc(hidden)]

@@ -6,14 +6,17 @@ use std::path::Path;
 use allotment_framework_sdk::SandboxEntry;
 use allotment_proto::allot::{JobSelection, JobSpec};
 
-use crate::client::BatchConnection;
-use crate::core::job::{JobCluster, JobKey, JobSize, NodeState};
-use crate::core::spool::JobFileAccess;
-use crate::core::view::JobSelectionSet;
-use crate::core::{QueueCore, TransferFile};
+use super::jobs::JobCluster;
+use super::queue::QueueCore;
+use super::store::QueueStore;
 use crate::dag::manager::{DagAction, DagInput, DagManager, DagNodeStage};
-use crate::store::{QueueStore, QueueStoreError};
-use crate::submit::macros::Macros;
+use crate::internal::client::BatchConnection;
+use crate::internal::core::TransferFile;
+use crate::internal::core::job::{JobKey, JobSize, NodeState};
+use crate::internal::core::spool::JobFileAccess;
+use crate::internal::core::view::JobSelectionSet;
+use crate::internal::store::QueueStoreError;
+use crate::internal::submit::macros::Macros;
 
 #[doc(hidden)]
 impl BatchConnection {

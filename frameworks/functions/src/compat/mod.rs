@@ -1,0 +1,9 @@
+//! The released items that differ from the product's. They convert and delegate.
+
+#[path = "../../../../proto/shared/twin.rs"]
+#[macro_use]
+mod twin;
+
+mod core;
+mod definition;
+pub(crate) mod paths;
