@@ -31,6 +31,7 @@ mod full_cluster;
 mod full_disk;
 mod full_disk_start;
 mod functions;
+mod grpc;
 mod guides;
 mod holes;
 mod htcondor;

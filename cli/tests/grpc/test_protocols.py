@@ -1,0 +1,173 @@
+"""Checks the .proto files against a running cluster, with a client that grpcio generates from them.
+
+`cli/tests/e2e/grpc.rs` runs it, with the components' URLs in ALLOT_TEST_SERVERS.
+"""
+
+import importlib
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+import grpc
+from google.protobuf import descriptor_pb2
+
+ROOT = Path(__file__).resolve().parents[3]
+SERVERS = json.loads(os.environ["ALLOT_TEST_SERVERS"])
+TIMEOUT = 60
+# These files derive messages by hand. They are stored, or passed within one machine or one version.
+NOT_ON_THE_WIRE = (
+    "agent/containerizer/src/",
+    "agent/network/src/group_firewall.rs",
+    "agent/src/edge/probe_request.rs",
+    "benches/",
+    "client/projects/src/",
+    "framework-sdk/src/runtime/replication/checksum_log.rs",
+    "frameworks/batch/slurm/src/payload.rs",
+    "frameworks/batch/src/core/",
+    "frameworks/batch/src/edge/kept_output.rs",
+    "frameworks/batch/src/store/",
+    "frameworks/functions/src/core/events.rs",
+    "master/src/core/",
+    "master/src/edge/ingress/acme.rs",
+    "master/src/replica/entry.rs",
+)
+
+
+def files(suffix):
+    for directory, below, names in os.walk(ROOT):
+        below[:] = [name for name in below if name not in ("target", "node_modules", ".git")]
+        yield from (Path(directory, name) for name in names if name.endswith(suffix))
+
+
+def sources():
+    """The path and the text of each Rust file of the product, without its tests."""
+    for path in files(".rs"):
+        if "src" in path.relative_to(ROOT).parts and not re.search("/(tests|compat)", str(path.relative_to(ROOT))):
+            yield str(path.relative_to(ROOT)), path.read_text().split("#[cfg(test)]\nmod tests")[0]
+
+
+def setUpModule():
+    global METHODS
+    generated = tempfile.TemporaryDirectory()
+    unittest.addModuleCleanup(generated.cleanup)
+    protos = sorted(files(".proto"))
+    includes = {next(it for it in path.parents if it.name == "proto") for path in protos}
+    descriptors = Path(generated.name, "descriptors")
+    command = [sys.executable, "-m", "grpc_tools.protoc", f"--descriptor_set_out={descriptors}"]
+    command += [f"--python_out={generated.name}", f"--grpc_python_out={generated.name}"]
+    subprocess.run([*command, *(f"-I{it}" for it in includes), *protos], check=True)
+    sys.path.insert(0, generated.name)
+    described = descriptor_pb2.FileDescriptorSet.FromString(descriptors.read_bytes())
+    METHODS = {
+        f"/{file.package}.{service.name}/{method.name}"
+        for file in described.file
+        for service in file.service
+        for method in service.method
+    }
+
+
+def connect(url):
+    return grpc.insecure_channel(url.removeprefix("http://"), [("grpc.enable_http_proxy", 0)])
+
+
+def answers(url, method):
+    """Whether the server has the method. The request is malformed, so nothing is done."""
+    with connect(url) as channel:
+        call = channel.stream_stream(method)(iter([b"\xff"]), timeout=TIMEOUT)
+        try:
+            next(call, None)
+        except grpc.RpcError as error:
+            assert error.code() not in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED), (method, error)
+            return error.code() != grpc.StatusCode.UNIMPLEMENTED
+        return True
+
+
+class Routes(unittest.TestCase):
+    def test_a_server_answers_every_described_method(self):
+        self.assertGreater(len(METHODS), 80)
+        for unknown in ["/allot.v1.Batch/Unknown", "/allot.v1.Ingress/Unknown", "/allot.v1.Unknown/List"]:
+            self.assertEqual([name for name, url in SERVERS.items() if answers(url, unknown)], [])
+        unanswered = [it for it in METHODS if not any(answers(url, it) for url in SERVERS.values())]
+        self.assertEqual(unanswered, [])
+
+    def test_every_method_that_a_server_routes_by_hand_is_described(self):
+        pattern = re.compile(r'"(/allot\.\w+\.[A-Z]\w+/[A-Z]\w+)"')
+        routed = {method for _, text in sources() for method in pattern.findall(text)}
+        matrix = (ROOT / "cli/tests/e2e/teams/as_root/matrix.txt").read_text()
+        for target in re.findall(r"(?m)^[^#].* RPC +(\S+)", matrix):
+            routed.add(f"/{target}" if target.startswith("allot.") else f"/allot.v1.{target}")
+        self.assertIn("/allot.batch.SlurmJobs/Requeue", routed)
+        self.assertEqual(routed - METHODS, set())
+
+    def test_no_message_on_the_wire_is_derived_by_hand(self):
+        derived = {path for path, text in sources() if re.search(r"#\[prost\(", text)}
+        self.assertEqual({it for it in derived if not it.startswith(NOT_ON_THE_WIRE)}, set())
+        self.assertEqual([it for it in NOT_ON_THE_WIRE if not any(path.startswith(it) for path in derived)], [])
+
+
+class GeneratedClient(unittest.TestCase):
+    def test_it_submits_and_lists_an_array_with_options(self):
+        batch, batch_grpc, summaries, summaries_grpc, slurm_grpc, projects, projects_grpc = map(
+            importlib.import_module,
+            [
+                "allot.v1.batch_pb2",
+                "allot.v1.batch_pb2_grpc",
+                "allot.batch.summaries_pb2",
+                "allot.batch.summaries_pb2_grpc",
+                "allot.batch.slurm_jobs_pb2_grpc",
+                "allot.batch.projects_pb2",
+                "allot.batch.projects_pb2_grpc",
+            ],
+        )
+        channel = self.enterContext(connect(SERVERS["batch"]))
+        queue = batch_grpc.BatchStub(channel)
+
+        def submit(seconds, count, **options):
+            template = {
+                "executable": "/bin/sleep",
+                "arguments": {"items": [seconds]},
+                "transfer_executable": False,
+                "initial_dir": "/",
+                "transfer_output": {},
+                "file_transfer": batch.FILE_TRANSFER_YES,
+                "options": options,
+            }
+            cluster = {"owner": "ann", "batch_name": "", "template": template, "procs": [{"count": count}]}
+            request = batch.SubmitJobsRequest(clusters=[cluster])
+            return queue.SubmitJobs(request, timeout=TIMEOUT).clusters[0].cluster
+
+        def wait(cluster):
+            events = queue.WaitJobs(batch.WaitJobsRequest(selection={"clusters": [cluster]}), timeout=TIMEOUT)
+            return sum(event.failed_before + sum(not job.success for job in event.ended) for event in events)
+
+        blocker = submit("999", 1)
+        array = submit("0", 3, array_indices="2-6:2", array_throttle=1, dependencies=f"afternotok:{blocker}")
+        listed = queue.ListJobs(batch.ListJobsRequest(selection={"clusters": [array]}, whole=True), timeout=TIMEOUT)
+        self.assertEqual([(job.proc, job.state) for job in listed.jobs], [(2, "idle"), (4, "idle"), (6, "idle")])
+        self.assertEqual(listed.jobs[0].spec.options.array_throttle, 1)
+
+        request = summaries.SummaryRequest(jobs=[{"id": array}], unfinished=True)
+        pages = summaries_grpc.SummariesStub(channel).Summarize(request, timeout=TIMEOUT)
+        (summary,) = [cluster for page in pages for cluster in page.clusters]
+        self.assertEqual((summary.array, summary.throttle), ("2-6:2", 1))
+        self.assertEqual([row.cause for row in summary.rows], [summaries.WAIT_CAUSE_DEPENDENCY])
+
+        queue.RemoveJobs(batch.JobActionRequest(selection={"clusters": [blocker]}), timeout=TIMEOUT)
+        self.assertEqual(wait(array), 0)
+        self.assertEqual(wait(submit("999", 1, time_limit_seconds=1)), 1)
+        with self.assertRaisesRegex(grpc.RpcError, "ArrayIndices is malformed"):
+            submit("0", 2, array_indices="1-3")
+
+        steps = importlib.import_module("allot.batch.slurm_jobs_pb2").StepsRequest(jobs=[{"cluster": array, "proc": 2}])
+        self.assertEqual(len(slurm_grpc.SlurmJobsStub(channel).ListSteps(steps, timeout=TIMEOUT).jobs), 1)
+        snapshots = projects_grpc.ProjectsStub(channel).List(projects.ProjectCall(owner="ann"), timeout=TIMEOUT)
+        self.assertEqual(list(snapshots.snapshots), [])
+
+
+if __name__ == "__main__":
+    unittest.main()
