@@ -192,6 +192,7 @@ beside_the_build() {
     step 'GitHub workflow' lint_workflows
     step 'scripts of CI' python3 -m unittest discover --start-directory .ci/tests
     step 'Rust version and shared features' python3 .ci/manifests.py
+    step 'no use of compat modules' python3 .ci/compat.py
     step 'licences, bans and sources' cargo deny --log-level error check licenses bans sources
     return 0
 }
@@ -205,8 +206,9 @@ long_simulations() {
 beside_the_tests() {
     step clippy lint_rust
     step 'documentation examples' timeout --verbose 3600 cargo test --workspace --doc --quiet
+    # Cargo forgets a crate's HTML when it writes the JSON, so the other order would repeat work next time.
+    step 'public Rust names and shapes' bash .ci/semver.sh --surface
     step rustdoc lint_docs
-    step 'released Rust paths' bash .ci/semver.sh --paths
     step 'short simulations' nextest all simulation "$(nproc)" --filterset "$in_simulated"
     group_step 'public Rust API' check_api
     group_step 'long simulations' long_simulations

@@ -1,17 +1,20 @@
 #!/usr/bin/env bash
-# Fails if the public Rust API breaks a program that compiles against a release.
-# CONTRIBUTING.md has the rules. Needs cargo-semver-checks, Python 3 and the releases' commits.
+# Fails if the public Rust API breaks a program that compiles against a release, or grows outside the
+# API crates. CONTRIBUTING.md has the rules. Needs cargo-semver-checks, Python 3 and the releases' commits.
 #
 #   bash .ci/semver.sh                    Checks the checkout.
-#   bash .ci/semver.sh --paths            Checks only that the released names exist, which is quick.
-#   bash .ci/semver.sh --record COMMIT    Writes a release's public paths to .ci/api/COMMIT.txt.
+#   bash .ci/semver.sh --surface          Checks only the lists in .ci/api, which needs only Python 3.
+#   bash .ci/semver.sh --record COMMIT    Writes a release's names and shapes to .ci/api/COMMIT.txt.
 set -euo pipefail
 
-# The frozen crates of each release: the SDK and the crates that it re-exports, the allocator module
+# The API crates of each release: the SDK and the crates that it re-exports, the allocator module
 # API, the map, and since 0.2.0 the test cluster.
 declare -A frozen
 frozen[a24cf5cb]='framework-sdk types proto client security allocator master map'
 frozen[d03e755d]="${frozen[a24cf5cb]} test-cluster"
+frozen[9139f939]=${frozen[d03e755d]}
+# Only these may gain public names.
+read -ra api_crates <<< "${frozen[9139f939]}"
 
 # Cargo runs this script as rustdoc. Only rustdoc gets RUSTC_BOOTSTRAP, which JSON output needs:
 # build scripts watch that variable, so giving it to Cargo would rebuild the dependencies.
@@ -43,6 +46,7 @@ describe() {
     # The flag differs on every run, so Cargo never takes earlier output for current.
     SEMVER_JSON=$1 RUSTDOC=$self RUSTDOCFLAGS="--cfg=run_$$_$RANDOM" \
         cargo doc --quiet --no-deps --lib "${@:2}"
+    python3 .ci/api/prune.py "$1"/*.json
 }
 
 # `describe_release COMMIT DIRECTORY [CRATE...]` describes these crates of a release, or all of them.
@@ -64,67 +68,65 @@ describe_release() {
     CARGO_INCREMENTAL=0 describe "$2" --manifest-path "$user/Cargo.toml" "${packages[@]}"
 }
 
-# `cargo doc --workspace` has already compiled most of this. The command line's library is no API.
-check_libraries() {
+# Brings the description of every library in $current up to date. The command line's library is no API.
+describe_checkout() {
+    local crate package metadata file packages=()
+    local -A sums=()
+    mkdir -p "$current"
     cargo check --quiet --locked --workspace --exclude allotment-cli --lib \
-        --message-format=json-render-diagnostics > "$work/libraries"
+        --message-format=json-render-diagnostics | python3 .ci/api/libraries.py > "$work/libraries"
+    # A crate needs no new description while the compiler's metadata for it stays the same.
+    while read -r crate package metadata; do
+        sums[$crate]=$(cat "$metadata" "$self" .ci/api/prune.py | sha256sum)
+        [ "${sums[$crate]}" = "$(cat "$current/$crate.sum" 2> /dev/null)" ] || packages+=("--package=$package")
+    done < "$work/libraries"
+    for file in "$current"/*.json; do
+        [ -v "sums[$(basename "$file" .json)]" ] || rm -f "$file" "${file%.json}.sum"
+    done
+    [ ${#packages[@]} != 0 ] || return 0
+    # The last package selects the features of the whole workspace.
+    describe "$work/changed" --locked "${packages[@]}" --package allotment-workspace-hack
+    for file in "$work/changed"/*.json; do
+        crate=$(basename "$file" .json)
+        mv "$file" "$current"
+        echo "${sums[$crate]}" > "$current/$crate.sum"
+    done
 }
 
 case $#:${1:-} in
-    0: | 1:--paths) ;;
+    0: | 1:--surface) ;;
     2:--record)
         describe_release "$2" "$work/release"
-        check_libraries
-        python3 .ci/api/paths.py "$work/libraries" --record "$work/release" > "$work/list"
+        python3 .ci/api/surface.py "$work/release" --record > "$work/list"
         mv "$work/list" ".ci/api/$2.txt"
         exit;;
-    *) fail "unknown arguments \"$*\"; pass nothing, --paths or --record COMMIT";;
+    *) fail "unknown arguments \"$*\"; pass nothing, --surface or --record COMMIT";;
 esac
 
 status=0
 
-# --- Every crate keeps its released names --------------------------------------------------
-check_libraries
+# --- Every crate keeps its released names and shapes, and only the API crates add any -------
+current=$CARGO_TARGET_DIR/api
+describe_checkout
 lists=()
 for release in "${!frozen[@]}"; do lists+=(".ci/api/$release.txt"); done
-python3 .ci/api/paths.py "$work/libraries" --check "${lists[@]}" || status=1
-[ "${1:-}" != --paths ] || exit $status
+python3 .ci/api/surface.py "$current" --check "${lists[@]}" --api "${api_crates[@]}" || status=1
+[ "${1:-}" != --surface ] || exit $status
 
-# --- The frozen crates stay compatible -----------------------------------------------------
+# --- The API crates stay compatible --------------------------------------------------------
 tool=$(cargo semver-checks --version 2> /dev/null) ||
     fail 'cargo-semver-checks is not installed; run `bash .ci/install.sh`'
 # The format of the JSON depends on the toolchain, and its contents on these scripts.
-known=$cache/semver/$({ rustdoc --version; echo "$tool"; cat "$self" .ci/api/{manifest,prune}.py; } | sha256sum | cut -c-16)
+known=$cache/semver/$({ rustdoc --version; echo "$tool"; cat "$self" .ci/api/{manifest,prune,workspace}.py; } | sha256sum | cut -c-16)
 mkdir -p "$known/passed"
 for release in "${!frozen[@]}"; do
     [ ! -d "$known/$release" ] || continue
     # shellcheck disable=SC2086 # The value is a list of crates.
     describe_release "$release" "$work/$release" ${frozen[$release]}
-    python3 .ci/api/prune.py "$work/$release"/*.json
+    python3 .ci/api/prune.py --offered "$work/$release"/*.json
     mv -T "$work/$release" "$known/$release.$$"
     mv -T "$known/$release.$$" "$known/$release"
 done
-
-# `stamp CRATE FILE` names the file whose existence shows that the crate has passed with this content.
-stamp() { echo "$known/passed/$1-$(sha256sum < "$2" | cut -c-32)"; }
-
-# A crate needs no new description while the compiler's metadata for it stays the same.
-declare -A changed=()
-for crate in $(printf '%s\n' "${frozen[@]}" | tr ' ' '\n' | sort -u); do
-    metadata=$(grep -o "[^\"]*/liballotment_${crate//-/_}-[0-9a-f]*\.rmeta" "$work/libraries")
-    compiled=$(stamp "$crate" "$metadata")
-    if [ -e "$compiled" ]; then
-        echo "allotment-$crate: unchanged since it last passed"
-    else
-        changed[$crate]=$compiled
-    fi
-done
-[ ${#changed[@]} != 0 ] || exit $status
-
-crates=("${!changed[@]}")
-# The last package selects the features of the whole workspace.
-describe "$work/current" --locked "${crates[@]/#/--package=allotment-}" --package allotment-workspace-hack
-python3 .ci/api/prune.py "$work/current"/*.json
 
 # `is_compatible CRATE FILE` compares the crate with each release in which it is frozen.
 is_compatible() {
@@ -144,15 +146,17 @@ is_compatible() {
     return $result
 }
 
-for crate in "${crates[@]}"; do
-    file=$work/current/allotment_${crate//-/_}.json
-    described=$(stamp "$crate" "$file.sum")
-    if [ -e "$described" ]; then
+for crate in "${api_crates[@]}"; do
+    file=$work/allotment_${crate//-/_}.json
+    cp "$current/${file##*/}" "$file"
+    python3 .ci/api/prune.py --offered "$file"
+    passed=$known/passed/$crate-$(< "$file.sum")
+    if [ -e "$passed" ]; then
         echo "allotment-$crate: has the API that last passed"
-    elif ! is_compatible "$crate" "$file"; then
+    elif is_compatible "$crate" "$file"; then
+        touch "$passed"
+    else
         status=1
-        continue
     fi
-    touch "$described" "${changed[$crate]}"
 done
 exit $status

@@ -14,7 +14,7 @@
 # Needs root on x86_64 Debian, and the tools of .ci/install.sh. Each part runs in its own network, PID
 # and mount namespaces. After a failure, the logs are in target/upgrade/logs or target/systemd/upgrade.
 set -euo pipefail
-release=d03e755d
+release=9139f939
 part=both
 case ${1:-} in
     --components | --machines) part=${1#--}; shift;;

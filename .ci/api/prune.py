@@ -1,8 +1,9 @@
-"""Reduces rustdoc's JSON files to what cargo-semver-checks must compare. .ci/semver.sh runs it.
+"""Removes from rustdoc's JSON files what no check reads. .ci/semver.sh runs it.
 
-Usage: prune.py FILE...
+Usage: prune.py [--offered] FILE...
 
-It also writes FILE.sum, which does not change when code only moves within its files.
+With --offered, it makes the internal modules private, so that cargo-semver-checks ignores them.
+It then also writes FILE.sum, which does not change when code only moves within its files.
 """
 
 import gc
@@ -10,19 +11,15 @@ import hashlib
 import json
 import sys
 from pathlib import Path
-from typing import Any
 
-Json = dict[str, Any]
-
-# The master's modules that only the simulator and the tests use. Its entry point is the rest.
-MASTER_INTERNALS = [["allotment_master", name] for name in ("access", "core", "edge", "replica")]
+from workspace import INTERNAL, MASTER_INTERNALS, Json
 
 
 def hide_internals(crate: Json) -> None:
     for key, summary in crate["paths"].items():
-        if summary["kind"] == "module" and summary["path"] in MASTER_INTERNALS:
-            if key in crate["index"]:
-                crate["index"][key]["visibility"] = "crate"
+        is_internal = summary["path"][1:] == [INTERNAL] or summary["path"] in MASTER_INTERNALS
+        if summary["kind"] == "module" and is_internal and key in crate["index"]:
+            crate["index"][key]["visibility"] = "crate"
 
 
 def drop_blanket_impls(crate: Json) -> None:
@@ -46,13 +43,17 @@ def drop_blanket_impls(crate: Json) -> None:
 def main() -> None:
     # The data has no cycles, and looking for them would take most of the time.
     gc.disable()
-    for file in map(Path, sys.argv[1:]):
+    only_offered = sys.argv[1] == "--offered"
+    for file in map(Path, sys.argv[1 + only_offered :]):
         crate = json.loads(file.read_bytes())
-        hide_internals(crate)
         drop_blanket_impls(crate)
         for item in crate["index"].values():
             item.update(docs=None, links={})
+        if only_offered:
+            hide_internals(crate)
         file.write_text(json.dumps(crate, separators=(",", ":")))
+        if not only_offered:
+            continue
         # The reports need the positions, but the result does not depend on them.
         for item in crate["index"].values():
             item["span"] = None
