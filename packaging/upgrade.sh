@@ -103,7 +103,8 @@ if [ "$part" != machines ]; then
 fi
 if [ "$part" != components ]; then
     # The old package gets the units and maintainer scripts of its own release.
-    bash "$cache/$release/packaging/build.sh" --fast --program "$work/old/allot" --out "$work/old" > /dev/null
+    bash "$cache/$release/packaging/build.sh" --fast --no-wheel --no-rpm --program "$work/old/allot" \
+        --out "$work/old" > /dev/null
     bash packaging/build.sh --fast --no-wheel --no-rpm --program "$work/new/allot" --out "$work/new" > /dev/null
     bash packaging/systemd.sh --upgrade "$work"/new/*.deb "$work"/old/*.deb || status=$?
 fi
