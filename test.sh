@@ -4,7 +4,7 @@
 #   bash test.sh             Tests every crate, and the core build as a whole. Needs Rust and a C
 #                            compiler, and installs nothing.
 #   bash test.sh --ci        Adds the lints and all tests of our own processes, and the slow groups
-#                            that are due. Needs root on Debian or Ubuntu, and installs its tools.
+#                            that fit into 40 minutes. Needs root on Debian or Ubuntu. Installs its tools.
 #   bash test.sh --full      Runs all slow groups.
 #   bash test.sh --release   Adds the packages under systemd, an upgrade, all simulator seeds, and the soaks.
 #
@@ -53,7 +53,11 @@ step() {
 skip() { record skipped '' "$1: $2"; }
 
 # A step that is a group of .ci/groups.toml.
-group_step() { grep -qsF -- "$1:" "$work/deferred" || step "$@"; }
+group_step() {
+    local TIMEFORMAT=$'%0R\t%0U\t%0S\t'$1
+    grep -qsF -- "$1:" "$work/deferred" || { time step "$@" 2>&3 3>&-; } 3>&2 2>> "$work/step-times"
+}
+
 release_step() { if [ $tier = release ]; then step "$@"; else skip "$1" 'needs --release'; fi; }
 
 # Starts a function in its own process group. `collect` waits for it and prints its output.
@@ -90,7 +94,10 @@ finish() {
         printf '\nFAILED after %s\n' "$(clock $SECONDS)"
         exit 1
     fi
-    if [ -e "$work/record" ] && [ -z "${ALLOT_TEST_STEPS:-}" ]; then mv "$work/record" "$target/last-passed"; fi
+    if [ $tier != quick ] && [ -z "${ALLOT_TEST_STEPS:-}" ]; then
+        rm -f "$target/unfinished-groups"
+        [ ! -e "$work/record" ] || mv "$work/record" "$target/last-passed"
+    fi
     printf '\npassed in %s\n' "$(clock $SECONDS)"
     exit 0
 }
@@ -147,8 +154,10 @@ test_core() { bash cli/tests/core-build.sh "$target/core/allot"; }
 
 choose_groups() {
     cargo nextest list --binaries-metadata "$work/all.json" --run-ignored=all --message-format json |
-        python3 .ci/groups.py $tier "$target/last-passed" "$work"
+        python3 .ci/groups.py choose $tier "$target" "$work" $SECONDS
 }
+
+measure_groups() { python3 .ci/groups.py measure "$target" "$work" $((SECONDS - chosen_at)) $threads; }
 
 # --- Lints ---------------------------------------------------------------------------------
 lint_page() { (cd page && npm ci --silent --no-audit --no-fund && npm run --silent check); }
@@ -268,6 +277,7 @@ step 'build the core' build_core && step 'build the tests' build all --tests --w
 built=$?
 collect && [ $built = 0 ] || finish
 step 'choose the slow groups' choose_groups || finish
+chosen_at=$SECONDS
 
 in_background beside_the_tests
 renice -n 19 -g "$job" &> /dev/null
@@ -277,6 +287,7 @@ step tests nextest all default $threads --run-ignored=all \
 renice -n 0 -g "$job" &> /dev/null
 collect
 group_step 'cgroup v2 in a virtual machine' bash agent/tests/cgroup2/run.sh
+[ -n "${ALLOT_TEST_STEPS:-}" ] || step "record the groups' times" measure_groups
 check_release
 skip 'security advisories' 'needs the internet; run `cargo deny check advisories`'
 finish

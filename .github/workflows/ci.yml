@@ -54,14 +54,17 @@ jobs:
       - name: Run the tests as root on Debian
         env:
           ALLOT_TEST_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
-          ALLOT_TEST_TURN: ${{ github.run_number }}
+          ALLOT_TEST_LANDING: ${{ github.run_number }}
+          # Every run builds from nothing, which would use up the usual budget.
+          ALLOT_TEST_MINUTES: 120
         run: |
           # A new tag or a forced push has no base in this clone.
           git cat-file -e "$ALLOT_TEST_BASE^{commit}" 2> /dev/null || unset ALLOT_TEST_BASE
           docker run --rm --init --privileged --cgroupns host --shm-size 2g \
               --volume /tmp --volume /var/tmp --volume /var/cache/allotment --volume /root \
               --volume "$RUNNER_TEMP/micromamba/bin/micromamba:/usr/local/bin/micromamba:ro" \
-              --volume "$PWD:/checkout:ro" --workdir /source --env ALLOT_TEST_BASE --env ALLOT_TEST_TURN \
+              --volume "$PWD:/checkout:ro" --workdir /source \
+              --env ALLOT_TEST_BASE --env ALLOT_TEST_LANDING --env ALLOT_TEST_MINUTES \
               "rust:$RUST_VERSION-bookworm" bash -ec 'cp -R /checkout/. .; bash .ci/run'
 
   packages:
