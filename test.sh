@@ -224,7 +224,7 @@ beside_the_tests() {
 }
 
 # --- Release checks ------------------------------------------------------------------------
-packaged=$target/$(uname -m)-unknown-linux-musl/release/allot
+packaged=$target/$(uname -m)-unknown-linux-musl/packaged/allot
 
 # The second range starts at the simulator's SPARK_SEEDS.
 all_seeds() { "$packaged" sim run --seeds 0..1000 && "$packaged" sim run --seeds 1000000000..1000000025; }

@@ -1,6 +1,6 @@
 """Runs the benchmarks of published.toml, and writes their tables into the manual and the README.
 
-A table replaces the lines between `<!-- table NAME -->` and `<!-- end -->`. Only a release build that
+A table replaces the lines between `<!-- table NAME -->` and `<!-- end -->`. Only a packaged build that
 knows its commit is measured, and a page changes only if every row of the table was found.
 """
 
@@ -34,9 +34,9 @@ class Run:
 
 def commit_of(version: str) -> str:
     """The commit in a line of `allot --version`."""
-    found = re.search(r"\(commit (\w{8})\w*, release build\)", version)
+    found = re.search(r"\(commit (\w{8})\w*, packaged build\)", version)
     if not found:
-        raise PublishError(f"`{version.strip()}` is no release build with a commit; use packaging/build.sh")
+        raise PublishError(f"`{version.strip()}` is no packaged build with a commit; use packaging/build.sh")
     return found[1]
 
 
@@ -56,8 +56,8 @@ def measure(command: str, allot: Path, commit: str) -> Run:
     if done.returncode != 0:
         raise PublishError(f"`{command}` exited with {done.returncode}; docs/benchmarks.md lists what it needs")
     # Simulated agents run in the driver's process, and share the cores with the cluster.
-    if not re.search(r"^driver: .*release build", done.stdout, re.MULTILINE):
-        raise PublishError(f"{words[0]} is no release build; use `packaging/build.sh --benchmarks`")
+    if not re.search(r"^driver: .*packaged build", done.stdout, re.MULTILINE):
+        raise PublishError(f"{words[0]} is no packaged build; use `packaging/build.sh --benchmarks`")
     return Run(command, commit, cpu(), done.stdout)
 
 

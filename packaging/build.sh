@@ -53,13 +53,13 @@ if [ -z "$program" ]; then
         config+=(--config "target.$target.rustflags=['--sysroot=$sysroot']")
     fi
     export "CC_${target//-/_}=$cc"
-    config+=(--release --locked --target "$target")
+    config+=(--profile packaged --locked --target "$target")
     # The CLI's library is the largest crate, so it is optimised for size. A profile cannot do that for it
     # alone, because the level of its binary also applies to the link-time optimisation of all crates.
     cargo rustc "${config[@]}" --package allotment-cli --bin allot \
-        --config 'profile.release.package.allotment-cli.opt-level="s"' -- -Copt-level=3
+        --config 'profile.packaged.package.allotment-cli.opt-level="s"' -- -Copt-level=3
     ! $has_benchmarks || cargo build "${config[@]}" --package allotment-benches
-    program=${CARGO_TARGET_DIR:-target}/$target/release/allot
+    program=${CARGO_TARGET_DIR:-target}/$target/packaged/allot
 fi
 mkdir -p "$out"
 work=$(mktemp -d)

@@ -26,9 +26,9 @@ class Publish(unittest.TestCase):
             with self.assertRaises(publish.PublishError):
                 publish.render(TABLE, [publish.Run("a", "c", "one", "rate 1\n" * n_lines)])
 
-    def test_only_a_release_build_with_a_commit_is_measured(self):
-        self.assertEqual(publish.commit_of("allot 1.0.0 (commit 0123456789ab, release build)"), "01234567")
-        for build in ("commit 0123456789ab, debug build", "release build"):
+    def test_only_a_packaged_build_with_a_commit_is_measured(self):
+        self.assertEqual(publish.commit_of("allot 1.0.0 (commit 0123456789ab, packaged build)"), "01234567")
+        for build in ("commit 0123456789ab, debug build", "commit 0123456789ab, release build", "packaged build"):
             with self.assertRaises(publish.PublishError):
                 publish.commit_of(f"allot 1.0.0 ({build})")
 
