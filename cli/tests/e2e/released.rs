@@ -2,6 +2,7 @@
 //! wrote registry, agent checkpoints, queue and services' keys of format 1, and was ended by `kill
 //! -9`.
 
+mod additions;
 mod all_formats;
 mod flags;
 mod recorded;

@@ -7,29 +7,15 @@ use std::process::Command;
 use allotment_security::Invitation;
 use allotment_security::sigv4::{self, AccessKey};
 use allotment_types::Timestamp;
-use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, json};
 
 use super::RECORDED_AT;
-use super::recorded::{ADMIN, Recorded};
+use super::recorded::{ADMIN, Recorded, columns, isolate_mounts};
 use crate::common::{
     ComponentProcess, command, curl, eventually, finish, free_port, require_root, text,
 };
 
 const RELEASE: &str = "d03e755d";
-
-/// Starts the master and the recorded agent.
-fn start_with_agent() -> Recorded {
-    let mut cluster = Recorded::start(RELEASE, &[]);
-    cluster.start_agent("plain", &["--isolation=none", "--no-switch-user"]);
-    cluster
-}
-
-/// These fields of each row.
-fn columns(rows: &Value, fields: &[&str]) -> Value {
-    let row = |row: &Value| Value::from_iter(fields.iter().map(|field| row[field].clone()));
-    rows.as_array().unwrap().iter().map(row).collect()
-}
 
 /// Waits until exactly `n` running tasks have this text in their ids.
 #[track_caller]
@@ -41,26 +27,6 @@ fn wait_for_tasks(cluster: &Recorded, n: usize, part: &str) {
         };
         (tasks.as_array()?.iter().filter(matches).count() == n).then_some(())
     });
-}
-
-/// Moves this thread into a mount namespace of its own.
-fn isolate_mounts() {
-    require_root();
-    unshare(CloneFlags::CLONE_NEWNS).unwrap();
-    finish(Command::new("mount").args(["--make-rprivate", "/"])).ok();
-}
-
-/// As [`start_with_agent`], but every program gets the recording's clock. Workers check the
-/// framework's certificate, and ignore `LD_PRELOAD`.
-fn start_with_clock_in_tasks() -> Recorded {
-    isolate_mounts();
-    let cluster = start_with_agent();
-    let etc = cluster.path("etc");
-    fs::create_dir(&etc).unwrap();
-    fs::write(etc.join("ld.so.preload"), text(&cluster.path("clock.so"))).unwrap();
-    let layers = format!("lowerdir={}:/etc", text(&etc));
-    finish(Command::new("mount").args(["-t", "overlay", "-o", &layers, "overlay", "/etc"])).ok();
-    cluster
 }
 
 #[test]
@@ -95,7 +61,7 @@ fn the_registry_of_d03e755d_is_whole() {
 
 #[test]
 fn the_agent_apps_and_routes_of_d03e755d_are_recovered() {
-    let mut cluster = start_with_agent();
+    let mut cluster = Recorded::with_agent(RELEASE);
     cluster.framework("services", &[]);
 
     // A second attempt runs only if it gets the secret.
@@ -140,7 +106,7 @@ fn the_stack_and_pool_of_d03e755d_roll_back() {
 
 #[test]
 fn the_queue_of_d03e755d_continues_on_its_replicas() {
-    let mut cluster = start_with_agent();
+    let mut cluster = Recorded::with_agent(RELEASE);
     cluster.replicas("batch", &[]);
     let history = |job: &str| cluster.ask(&["job", "history", job]);
 
@@ -190,7 +156,7 @@ fn the_kept_output_of_d03e755d_is_delivered() {
 #[test]
 #[ignore = "needs root and python3"]
 fn the_functions_of_d03e755d_handle_their_stored_events() {
-    let mut cluster = start_with_clock_in_tasks();
+    let mut cluster = Recorded::with_clock_in_tasks(RELEASE);
     cluster.replicas("functions", &["--http-ports=none"]);
 
     let kept = cluster.by(ADMIN, &["function", "show", "kept"]).ok();
@@ -239,7 +205,7 @@ fn the_passwords_and_access_keys_of_d03e755d_are_valid() {
 
 #[test]
 fn the_keyed_tasks_of_d03e755d_continue() {
-    let cluster = start_with_agent();
+    let cluster = Recorded::with_agent(RELEASE);
     // `runtime::keeper` runs the example framework.
     let mut keeper = Command::new(std::env::current_exe().unwrap());
     keeper

@@ -13,6 +13,11 @@ fn the_commands_and_flags_of_d03e755d_are_accepted() {
     assert_accepted(include_str!("../../fixtures/d03e755d-flags.txt"));
 }
 
+#[test]
+fn the_commands_and_flags_of_9139f939_are_accepted() {
+    assert_accepted(include_str!("../../fixtures/9139f939-flags.txt"));
+}
+
 #[track_caller]
 fn assert_accepted(recorded: &str) {
     assert!(recorded.lines().count() > 50, "the recording is incomplete");

@@ -5,15 +5,30 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::Command;
 
+use nix::sched::{CloneFlags, unshare};
 use serde_json::Value;
 
 use super::{FIXTURES, build_recorded_clock};
 use crate::common::{
-    ComponentProcess, FinishedCommand, command, eventually, finish, free_port, temp_dir,
+    ComponentProcess, FinishedCommand, command, eventually, finish, free_port, require_root,
+    temp_dir, text,
 };
 
 const RECORDED_MASTER: &str = "127.0.0.1:5050";
 pub(super) const ADMIN: &str = "master/admin.pem";
+
+/// These fields of each row.
+pub(super) fn columns(rows: &Value, fields: &[&str]) -> Value {
+    let row = |row: &Value| Value::from_iter(fields.iter().map(|field| row[field].clone()));
+    rows.as_array().unwrap().iter().map(row).collect()
+}
+
+/// Moves this thread into a mount namespace of its own.
+pub(super) fn isolate_mounts() {
+    require_root();
+    unshare(CloneFlags::CLONE_NEWNS).unwrap();
+    finish(Command::new("mount").args(["--make-rprivate", "/"])).ok();
+}
 
 /// The recorded cluster an hour later. No component gets a token: each has its old certificate.
 pub(super) struct Recorded {
@@ -27,6 +42,27 @@ impl Recorded {
     pub(super) fn start(release: &str, tar_flags: &[&str]) -> Self {
         let mut cluster = Self::unpack(release, tar_flags);
         cluster.start_master();
+        cluster
+    }
+
+    /// Starts the master and the recorded agent `plain`.
+    pub(super) fn with_agent(release: &str) -> Self {
+        let mut cluster = Self::start(release, &[]);
+        cluster.start_plain_agent();
+        cluster
+    }
+
+    /// As [`Self::with_agent`], but every program gets the recording's clock. Workers check the
+    /// framework's certificate, and ignore `LD_PRELOAD`.
+    pub(super) fn with_clock_in_tasks(release: &str) -> Self {
+        isolate_mounts();
+        let cluster = Self::with_agent(release);
+        let etc = cluster.path("etc");
+        fs::create_dir(&etc).unwrap();
+        fs::write(etc.join("ld.so.preload"), text(&cluster.path("clock.so"))).unwrap();
+        let layers = format!("lowerdir={}:/etc", text(&etc));
+        finish(Command::new("mount").args(["-t", "overlay", "-o", &layers, "overlay", "/etc"]))
+            .ok();
         cluster
     }
 
@@ -53,7 +89,7 @@ impl Recorded {
         cluster
     }
 
-    fn start_master(&mut self) {
+    pub(super) fn start_master(&mut self) {
         let port = self.master.replace("127.0.0.1:", "--port=");
         self.component(&["master", &port, "--data=master"]);
     }
@@ -75,6 +111,9 @@ impl Recorded {
     pub(super) fn command(&self, args: &[&str]) -> Command {
         let mut command = command(args);
         command.env("LD_PRELOAD", self.path("clock.so"));
+        // A test puts its stand-ins for the machine's programs there.
+        let inherited = std::env::var("PATH").unwrap();
+        command.env("PATH", format!("{}:{inherited}", text(&self.path("bin"))));
         command.current_dir(&self.files);
         command
     }
@@ -132,6 +171,10 @@ impl Recorded {
             name,
         ];
         self.component(&[&common, flags].concat());
+    }
+
+    pub(super) fn start_plain_agent(&mut self) {
+        self.start_agent("plain", &["--isolation=none", "--no-switch-user"]);
     }
 
     pub(super) fn by(&self, credentials: &str, args: &[&str]) -> FinishedCommand {
