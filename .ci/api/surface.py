@@ -221,7 +221,13 @@ def released_namer(surface: Surface, listing: Listing) -> Namer:
         if not any(word.startswith("=") for word in listing[path]):
             for item in surface.resolve(path):
                 names.setdefault(item, path)
-    return lambda item: (names.get(item) or surface.label(item)) if item.crate else item.key
+
+    def name_of(item: Item) -> str:
+        if not item.crate:
+            return item.key
+        return names.get(item) or (surface.label(item) if surface.is_only_internal(item) else surface.name(item))
+
+    return name_of
 
 
 def broken_aliases(surface: Surface, listing: Listing, path: str, first: str) -> Iterator[tuple[str, str]]:

@@ -37,6 +37,8 @@ RELEASE = {
         #[derive(Debug)] pub struct Config {{ pub port: u16, secret: u8 }}
         impl Config {{ pub fn new() -> Self {{ todo!() }} }}
         impl From<u8> for Config {{ fn from(_: u8) -> Self {{ todo!() }} }}
+        trait Sealed {{}}
+        pub fn sealed<T: Sealed>() {{}}
         pub struct Closed {{ pub a: u8 }}
         #[non_exhaustive] pub enum Event {{ Idle, Exit(i32), #[non_exhaustive] Lost {{ at: u64 }} }}
         pub trait Isolator {{ type Error; fn start(&self); }}
