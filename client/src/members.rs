@@ -4,10 +4,10 @@
 //! the loss of that master. The list is process-wide because the SDK's clients are made from plain
 //! addresses. Entries are tied to a cluster id, because an address may be reused.
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use allotment_files::internal::{FileMode, replace};
 use allotment_proto::allot::GetLeaderResponse;
 
 /// How many clusters are remembered, and how many aliases of each.
@@ -172,7 +172,7 @@ pub fn learn(url: &str, answer: &GetLeaderResponse) {
     clusters.record(&answer.cluster_id, &[strip_scheme(url)], &answer.masters);
     let text = clusters.to_text();
     if let Some((file, old)) = stored.as_mut().filter(|(_, old)| *old != text) {
-        match write_atomically(file, &text) {
+        match store(file, &text) {
             Ok(()) => *old = text,
             Err(error) => {
                 tracing::info!(file = %file.display(), %error, "cannot store the list of masters");
@@ -181,15 +181,10 @@ pub fn learn(url: &str, answer: &GetLeaderResponse) {
     }
 }
 
-/// Replaces the file atomically.
-fn write_atomically(file: &Path, text: &str) -> std::io::Result<()> {
+fn store(file: &Path, text: &str) -> std::io::Result<()> {
     let directory = file.parent().unwrap_or_else(|| Path::new("."));
     std::fs::create_dir_all(directory)?;
-    let mut draft = tempfile::NamedTempFile::new_in(directory)?;
-    draft.write_all(text.as_bytes())?;
-    draft.as_file().sync_all()?;
-    draft.persist(file)?;
-    Ok(())
+    replace(file, text.as_bytes(), FileMode::Private)
 }
 
 #[cfg(test)]

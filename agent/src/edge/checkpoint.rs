@@ -16,6 +16,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use allotment_files::internal::{Draft, FileMode, read_spare, write_spare};
 use allotment_proto::allot::CheckpointRecord;
 use nix::fcntl::{FallocateFlags, fallocate};
 use prost::Message;
@@ -101,7 +102,7 @@ pub(super) fn read(work_dir: &Path) -> io::Result<RecoveredCheckpoint> {
     let has_vanished =
         recovered.checkpoint.resources().is_none() && work_dir.join(super::store::ID).exists();
     if has_vanished || !recovered.damage.is_empty() {
-        let (spare, _) = decode(&fs::read(work_dir.join(SPARE_RECORD)).unwrap_or_default());
+        let (spare, _) = decode(&read_spare(&work_dir.join(SPARE_RECORD)).unwrap_or_default());
         for record in spare {
             let _as_invalid_as_the_original = recovered.checkpoint.apply(record);
         }
@@ -109,15 +110,12 @@ pub(super) fn read(work_dir: &Path) -> io::Result<RecoveredCheckpoint> {
     Ok(recovered)
 }
 
-/// Replaces the second copy of the agent's own record. The caller syncs `meta`.
-pub(super) fn write_spare(work_dir: &Path, record: &Record) -> io::Result<()> {
-    let (path, mut bytes) = (work_dir.join(SPARE_RECORD), HEADER.to_vec());
+/// Replaces the second copy of the agent's own record.
+pub(super) fn write_spare_record(work_dir: &Path, record: &Record) -> io::Result<()> {
+    // The record keeps a log's framing, by which an agent of 0.3.0 finds it after a rollback.
+    let mut bytes = HEADER.to_vec();
     encode_record(record, &mut bytes);
-    let draft = path.with_extension("new");
-    let mut file = File::create(&draft)?;
-    file.write_all(&bytes)?;
-    file.sync_all()?;
-    fs::rename(draft, path)
+    write_spare(&work_dir.join(SPARE_RECORD), &bytes)
 }
 
 impl CheckpointLog {
@@ -156,17 +154,18 @@ impl CheckpointLog {
         for record in snapshot {
             encode_record(record, &mut buffer);
         }
-        let name = path(&directory, number);
-        let temporary = name.with_extension("new");
-        let mut file = File::create(&temporary)?;
-        file.write_all(&buffer)?;
+        let mut draft = Draft::create(&path(&directory, number), FileMode::Umask)?;
+        draft.write_all(&buffer)?;
         let len = buffer.len() as u64;
         let reserved = i64::try_from(len + GROWTH_MAX.max(len)).unwrap_or(i64::MAX);
         // If the file system cannot preallocate, a full disk is detected later.
-        let _ = fallocate(&file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, reserved);
-        file.sync_all()?;
-        fs::rename(&temporary, &name)?;
-        File::open(&directory)?.sync_all()?;
+        let _ = fallocate(
+            draft.file(),
+            FallocateFlags::FALLOC_FL_KEEP_SIZE,
+            0,
+            reserved,
+        );
+        let file = draft.commit()?;
         Ok(Self {
             directory,
             number,
@@ -409,6 +408,19 @@ mod tests {
     }
 
     #[test]
+    fn the_spare_record_is_found_after_an_upgrade_and_after_a_rollback() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("meta")).unwrap();
+        let (file, records) = (directory.path().join(SPARE_RECORD), [task_over_record("a")]);
+        // Release 0.3.0 writes a plain log, and decodes the whole file as one.
+        fs::write(&file, log_of(&records)).unwrap();
+        assert_eq!(decode(&read_spare(&file).unwrap()).0, records);
+        write_spare_record(directory.path(), &records[0]).unwrap();
+        assert_eq!(decode(&read_spare(&file).unwrap()).0, records);
+        assert_eq!(decode(&fs::read(&file).unwrap()).0, records);
+    }
+
+    #[test]
     fn a_crash_during_compaction_leaves_a_complete_log() {
         let directory = tempfile::tempdir().unwrap();
         CheckpointLog::create(
@@ -419,7 +431,7 @@ mod tests {
         .unwrap();
         let logs = directory.path().join(DIRECTORY);
         // One file that was not renamed yet, and one that was renamed but is empty.
-        fs::write(logs.join("1.new"), "half").unwrap();
+        fs::write(logs.join(".1.log.0.part"), "half").unwrap();
         assert!(read(directory.path()).unwrap().damage.is_empty());
         fs::write(path(&logs, 1), "").unwrap();
         let found = read(directory.path()).unwrap();

@@ -402,7 +402,7 @@ impl AgentEventLoop {
         };
         let (directory, boot_id) = (self.work_dir.clone(), self.boot_id.clone());
         let write = move || {
-            checkpoint::write_spare(&directory, &record)?;
+            checkpoint::write_spare_record(&directory, &record)?;
             match agent {
                 Some(agent) => store::write_agent_id(&directory, &agent, &boot_id),
                 None => store::delete_agent_id(&directory),

@@ -1,23 +1,14 @@
-//! A second copy of a component's credentials, without which it could not reach the peers that
-//! repair everything else. It blocks.
+//! Verifies a component's credentials, so that they can be repaired from their spare copy. Without
+//! them it could not reach the peers that repair everything else. It blocks.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io;
 use std::path::Path;
-use std::time::SystemTime;
 
+use allotment_files::internal::{SpareError, Verdict, repair_from_spare};
+use allotment_security::Credentials;
 use allotment_security::credentials::Material;
-use serde::{Deserialize, Serialize};
-
-/// A certificate that differs in more bytes is another one.
-const DAMAGED_BYTES_MAX: usize = 4;
-
-/// One version of a credentials file.
-#[derive(PartialEq, Eq, Serialize, Deserialize)]
-struct CredentialsVersion {
-    text: String,
-    modified: SystemTime,
-}
+use allotment_security::verify::{InvalidCertificate, identify};
+use allotment_types::Timestamp;
 
 /// Restores a damaged credentials file from `NAME.spare` beside it, and returns whether it did.
 /// Otherwise it brings that copy up to date. Deleting the file also deletes the copy.
@@ -25,84 +16,58 @@ struct CredentialsVersion {
 /// # Errors
 /// The file cannot be opened, or one of the two cannot be written.
 pub fn repair_credentials(path: &Path) -> io::Result<bool> {
-    let spare_path = path.with_added_extension("spare");
-    let mut file = match File::open(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            let _maybe_missing = fs::remove_file(&spare_path);
-            return Ok(false);
+    match repair_from_spare(path, verify) {
+        Ok(is_repaired) => Ok(is_repaired),
+        // Reading the credentials reports what is wrong with them.
+        Err(SpareError::NoIntactCopy { .. }) => Ok(false),
+        Err(SpareError::Io { source, .. }) => Err(source),
+    }
+}
+
+fn verify(found: &[u8], spare: Option<&[u8]>) -> Verdict {
+    let parse = |bytes: &[u8]| Material::from_pem(str::from_utf8(bytes).ok()?).ok();
+    let Some(new) = parse(found).filter(is_consistent) else {
+        return Verdict::Invalid;
+    };
+    let Some(old) = spare.and_then(parse) else {
+        return Verdict::Plausible;
+    };
+    match (new.chain.first(), old.chain.first()) {
+        (None, None) => Verdict::Plausible,
+        (None, Some(_)) => Verdict::Invalid,
+        // Only a renewal or a new enrollment yields another certificate with a valid signature.
+        (Some(leaf), old_leaf) if old_leaf != Some(leaf) => Verdict::Authentic,
+        // Without a renewal, only the comments change, such as the list of masters, or a CA is added.
+        _ if old.roots.iter().all(|it| new.roots.contains(it)) => Verdict::Plausible,
+        _ => Verdict::Invalid,
+    }
+}
+
+/// Whether the certificate, if there is one, matches the key and is signed by one of the file's CAs.
+fn is_consistent(material: &Material) -> bool {
+    material.chain.is_empty() || (is_signed(material) && Credentials::new(material.clone()).is_ok())
+}
+
+/// Checks the chain at the first moment of its validity, because expiry or a wrong clock is no damage.
+fn is_signed(material: &Material) -> bool {
+    let mut at = Timestamp::ZERO;
+    // Each certificate of the chain can postpone that moment once.
+    for _ in 0..=material.chain.len() {
+        match identify(&material.chain, &material.roots, at) {
+            Err(InvalidCertificate::NotYet { begins, .. }) => at = begins,
+            verified => return verified.is_ok(),
         }
-        opened => opened?,
-    };
-    let mut found = CredentialsVersion {
-        text: String::new(),
-        modified: file.metadata()?.modified()?,
-    };
-    let _invalid_below = file.read_to_string(&mut found.text);
-    let spare = CredentialsVersion::read(&spare_path);
-    if spare.as_ref() == Some(&found) {
-        return Ok(false);
     }
-    let was_written = spare
-        .as_ref()
-        .is_none_or(|it| it.modified != found.modified);
-    let old = spare.and_then(|it| Material::from_pem(&it.text).ok());
-    let is_intended = |new: Material| {
-        (old.as_ref())
-            .is_none_or(|old| is_renewed(&new, old) || (was_written && is_edited(&new, old)))
-    };
-    if Material::from_pem(&found.text).is_ok_and(is_intended) {
-        return found.write(&spare_path).map(|()| false);
-    }
-    let Some(old) = old else {
-        return Ok(false);
-    };
-    old.write(path)?;
-    (found.text, found.modified) = (old.to_pem(), fs::metadata(path)?.modified()?);
-    found.write(&spare_path).map(|()| true)
-}
-
-/// A renewal or a new enrollment changes the whole certificate.
-fn is_renewed(new: &Material, old: &Material) -> bool {
-    let Some((new, old)) = new.chain.first().zip(old.chain.first()) else {
-        return old.chain.is_empty();
-    };
-    let n_different = new.iter().zip(old.iter()).filter(|(a, b)| a != b).count();
-    n_different > DAMAGED_BYTES_MAX
-}
-
-/// Without a renewal, only the comments change, such as the list of masters, or a CA is added.
-fn is_edited(new: &Material, old: &Material) -> bool {
-    (&new.key, &new.chain) == (&old.key, &old.chain)
-        && old.roots.iter().all(|it| new.roots.contains(it))
-}
-
-impl CredentialsVersion {
-    fn checksum(&self) -> u32 {
-        crc32fast::hash(&serde_json::to_vec(self).unwrap_or_default())
-    }
-
-    fn read(path: &Path) -> Option<Self> {
-        let (checksum, version): (u32, Self) =
-            serde_json::from_slice(&fs::read(path).ok()?).ok()?;
-        (version.checksum() == checksum).then_some(version)
-    }
-
-    fn write(&self, path: &Path) -> io::Result<()> {
-        // Only its owner can read a temporary file.
-        let mut draft = tempfile::NamedTempFile::new_in(path.with_file_name("."))?;
-        draft.write_all(&serde_json::to_vec(&(self.checksum(), self))?)?;
-        draft.as_file().sync_all()?;
-        Ok(draft.persist(path).map(drop)?)
-    }
+    false
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::fs::{self, File};
+    use std::time::{Duration, SystemTime};
 
     use allotment_security::credentials::Key;
     use allotment_security::{Authority, Identity, Leaf, PrincipalKind};
-    use allotment_types::Timestamp;
 
     use super::*;
 
@@ -144,6 +109,52 @@ mod tests {
                 assert!(repair_credentials(&path).unwrap(), "{at}");
                 assert_eq!(fs::read_to_string(&path).unwrap(), text);
             }
+        }
+    }
+
+    /// Writes a file with a fixed time, as a disk or a program would leave it.
+    fn put(path: &Path, material: &Material, second: u64) {
+        material.write(path).unwrap();
+        let time = SystemTime::UNIX_EPOCH + Duration::from_secs(second);
+        File::open(path).unwrap().set_modified(time).unwrap();
+    }
+
+    #[test]
+    fn only_a_signed_certificate_with_its_key_is_a_renewal_whatever_the_files_time() {
+        let (directory, first, other) = (tempfile::tempdir().unwrap(), issue(), issue());
+        let path = directory.path().join("a.pem");
+        let mut forged = first.chain[0].to_vec();
+        forged.iter_mut().rev().take(16).for_each(|it| *it ^= 1);
+        let with = |chain: &[u8], key: &[u8]| Material {
+            chain: vec![chain.to_vec().into()],
+            key: key.to_vec(),
+            ..first.clone()
+        };
+        for second in [1, 2] {
+            for (found, expected) in [
+                (with(&forged, &first.key), &first),
+                (with(&first.chain[0], &other.key), &first),
+                (with(&other.chain[0], &other.key), &first),
+                (other.clone(), &other),
+            ] {
+                put(&path, &first, 1);
+                assert!(!repair_credentials(&path).unwrap());
+                put(&path, &found, second);
+                assert_eq!(repair_credentials(&path).unwrap(), found != *expected);
+                assert_eq!(Material::read(&path).unwrap(), *expected);
+            }
+        }
+    }
+
+    #[test]
+    fn an_added_ca_stays() {
+        let (directory, mut material) = (tempfile::tempdir().unwrap(), issue());
+        let path = directory.path().join("a.pem");
+        for second in [1, 2] {
+            material.roots.extend(issue().roots);
+            put(&path, &material, second);
+            assert!(!repair_credentials(&path).unwrap());
+            assert_eq!(Material::read(&path).unwrap(), material);
         }
     }
 

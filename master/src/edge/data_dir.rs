@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions, TryLockError};
-use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use allotment_files::internal::replace_with_spare;
 use allotment_raft::store::{
     DiskDirectory, InitialRaftState, RaftStore, RaftStoreError, RecoveredRaftState, StoreExtent,
 };
@@ -430,7 +430,7 @@ impl MasterDataDir {
             return Ok(None);
         };
         let secret = secret.trim().to_owned();
-        if secret.len() < SECRET_LEN_MIN || !secret.bytes().all(|b| b.is_ascii_graphic()) {
+        if !is_valid_secret(secret.as_bytes()) {
             let len = secret.len();
             return Err(RegistryError::Secret { len });
         }
@@ -453,6 +453,10 @@ impl MasterDataDir {
     }
 }
 
+pub(super) fn is_valid_secret(secret: &[u8]) -> bool {
+    secret.len() >= SECRET_LEN_MIN && secret.iter().all(u8::is_ascii_graphic)
+}
+
 /// Creates the masters' secret in the data directory of a master that has none.
 pub(super) fn create_secret(directory: &Path) -> Result<String, RegistryError> {
     let random = || uuid::Uuid::new_v4().simple().to_string();
@@ -461,22 +465,10 @@ pub(super) fn create_secret(directory: &Path) -> Result<String, RegistryError> {
     Ok(secret)
 }
 
-/// Atomically writes a small file that only its owner can read.
-pub(super) fn write_private(directory: &Path, name: &str, text: &str) -> Result<(), RegistryError> {
-    let (file, unfinished) = (directory.join(name), directory.join(format!("{name}.new")));
-    let written = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&unfinished)
-        .and_then(|mut opened| {
-            opened.write_all(text.as_bytes())?;
-            opened.write_all(b"\n")?;
-            opened.sync_all()
-        })
-        .and_then(|()| std::fs::rename(&unfinished, &file))
-        .and_then(|()| File::open(directory)?.sync_all());
+/// Durably writes a small file that only its owner can read, and its spare copy.
+fn write_private(directory: &Path, name: &str, text: &str) -> Result<(), RegistryError> {
+    let file = directory.join(name);
+    let written = replace_with_spare(&file, format!("{text}\n").as_bytes());
     written.map_err(|source| RegistryError::Folder {
         folder: file,
         source,

@@ -17,15 +17,10 @@ const REWRITE_TIME: Duration = Duration::from_secs(2);
 
 /// Restores the small files from their spare copy. Blocks.
 pub(super) fn repair_small_files(directory: &Path, disk: &DiskMonitor) {
-    match spare_copy::repair(directory) {
-        Ok(repaired) if repaired.is_empty() => {}
-        Ok(repaired) => {
-            disk.report_repaired(&format!(
-                "{} differed from the spare copy",
-                repaired.join(" and ")
-            ));
-        }
-        Err(error) => warn!(%error, "cannot restore a damaged file"),
+    let repaired = spare_copy::repair(directory);
+    if !repaired.is_empty() {
+        let names = repaired.join(" and ");
+        disk.report_repaired(&format!("{names} differed from the spare copy"));
     }
 }
 
@@ -45,7 +40,7 @@ pub(super) async fn run(directory: PathBuf, disk: DiskMonitor, handle: ReplicaHa
             let (directory, disk) = (directory.clone(), disk.clone());
             let update = move || {
                 repair_small_files(&directory, &disk);
-                spare_copy::update(&directory, others)
+                spare_copy::store_other_masters(&directory, &others)
             };
             if let Ok(Err(error)) = tokio::task::spawn_blocking(update).await {
                 warn!(%error, "cannot store the other masters' addresses");
@@ -79,9 +74,9 @@ fn scrub(
                 Ok(len) => {
                     disk.on_repaired();
                     repair_small_files(directory, disk);
-                    // The copy may be damaged, or lack a secret that was created since.
+                    // The stored addresses may be damaged.
                     let others = other_masters(&view.borrow());
-                    let _next_time = spare_copy::update(directory, others);
+                    let _next_time = spare_copy::store_other_masters(directory, &others);
                     drop(replica);
                     pace.on_read(len as u64);
                     break;

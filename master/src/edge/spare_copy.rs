@@ -1,127 +1,126 @@
-//! A checksummed copy of what a master needs to rejoin after damage: its identity, the secret and
-//! the other masters' addresses. It blocks.
+//! The spare copies of what a master needs to rejoin after damage: its identity, the secret, its
+//! credentials and the other masters' addresses. It blocks.
 
-use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 
 use allotment_client::disk::repair_credentials;
-use serde::{Deserialize, Serialize};
+use allotment_files::internal::{
+    Verdict, read_spare, repair_from_spare, upgrade_master_spare, write_spare,
+};
+use tracing::warn;
 
-use super::data_dir::{IDENTITY_FILE, RegistryError, SECRET_FILE, write_private};
+use super::data_dir::{IDENTITY_FILE, MemberIdentity, SECRET_FILE, is_valid_secret};
 
-const FILE: &str = "spare.json";
-/// A file of the same length that differs in more bytes was replaced on purpose.
-const DAMAGED_BYTES_MAX: usize = 4;
+/// The other masters' addresses, one on each line. Their original is the log.
+const MASTERS_SPARE: &str = "masters.spare";
 
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct SpareCopy {
-    /// The contents by file name.
-    files: BTreeMap<String, String>,
-    other_masters: Vec<String>,
-}
-
-impl SpareCopy {
-    fn checksum(&self) -> u32 {
-        crc32fast::hash(serde_json::json!(self).to_string().as_bytes())
-    }
-
-    fn read(directory: &Path) -> Option<Self> {
-        let bytes = std::fs::read(directory.join(FILE)).ok()?;
-        let (checksum, copy): (u32, Self) = serde_json::from_slice(&bytes).ok()?;
-        (copy.checksum() == checksum).then_some(copy)
-    }
-}
-
-fn is_damaged(found: &[u8], original: &[u8]) -> bool {
-    let is_text = |byte: &u8| byte.is_ascii_graphic() || byte.is_ascii_whitespace();
-    let n_different = found.iter().zip(original).filter(|(a, b)| a != b).count();
-    let is_slightly_off = found.len() == original.len() && n_different <= DAMAGED_BYTES_MAX;
-    found != original
-        && (is_slightly_off || original.starts_with(found) || !found.iter().all(is_text))
-}
-
-/// Restores the files that are damaged, and returns their names.
-pub(super) fn repair(directory: &Path) -> Result<Vec<String>, RegistryError> {
+/// Restores the files that are damaged, and returns their names. It updates the other files' spares.
+pub(super) fn repair(directory: &Path) -> Vec<&'static str> {
     let mut repaired = Vec::new();
-    for (name, text) in SpareCopy::read(directory)
-        .into_iter()
-        .flat_map(|it| it.files)
-    {
-        let needs_repair = match std::fs::read(directory.join(&name)) {
-            Ok(found) => is_damaged(found.trim_ascii_end(), text.as_bytes()),
-            Err(error) => error.kind() != std::io::ErrorKind::NotFound,
-        };
-        if needs_repair {
-            write_private(directory, &name, &text)?;
-            repaired.push(name);
+    let mut record = |name: &'static str, result: io::Result<bool>| match result {
+        Ok(is_repaired) => repaired.extend(is_repaired.then_some(name)),
+        Err(error) => {
+            let error: &dyn std::error::Error = &error;
+            warn!(error, name, "cannot check a file against its spare copy");
         }
+    };
+    match upgrade_master_spare(directory, &directory.join(MASTERS_SPARE)) {
+        Ok(()) => {
+            let identity = repair_from_spare(&directory.join(IDENTITY_FILE), verify_identity);
+            record(IDENTITY_FILE, identity.map_err(io::Error::other));
+            let secret = repair_from_spare(&directory.join(SECRET_FILE), verify_secret);
+            record(SECRET_FILE, secret.map_err(io::Error::other));
+        }
+        Err(error) => warn!(%error, "cannot convert the spare copy of an earlier version"),
     }
     for name in [
         super::CERTIFICATE_FILE,
         super::access::cert_renewal::ADMIN_FILE,
     ] {
-        match repair_credentials(&directory.join(name)) {
-            Ok(is_repaired) => repaired.extend(is_repaired.then(|| name.to_owned())),
-            Err(error) => tracing::warn!(%error, name, "cannot keep a spare copy of credentials"),
-        }
+        record(name, repair_credentials(&directory.join(name)));
     }
-    Ok(repaired)
+    repaired
 }
 
-/// Brings the copy up to date. Call [`repair`] first.
-pub(super) fn update(directory: &Path, other_masters: Vec<String>) -> Result<(), RegistryError> {
-    let files = [IDENTITY_FILE, SECRET_FILE].into_iter().filter_map(|name| {
-        let text = std::fs::read_to_string(directory.join(name)).ok()?;
-        Some((name.to_owned(), text.trim_end().to_owned()))
-    });
-    let copy = SpareCopy {
-        files: files.collect(),
-        other_masters,
-    };
-    if SpareCopy::read(directory).as_ref() == Some(&copy) {
+fn verify_identity(found: &[u8], _spare: Option<&[u8]>) -> Verdict {
+    match serde_json::from_slice::<MemberIdentity>(found) {
+        Ok(identity) if identity.id() != 0 => Verdict::Plausible,
+        _ => Verdict::Invalid,
+    }
+}
+
+fn verify_secret(found: &[u8], spare: Option<&[u8]>) -> Verdict {
+    let (found, spare) = (found.trim_ascii(), spare.unwrap_or_default().trim_ascii());
+    // A file system that loses a file's end may also change its time.
+    let is_truncated = found.len() < spare.len() && spare.starts_with(found);
+    if is_valid_secret(found) && !is_truncated {
+        Verdict::Plausible
+    } else {
+        Verdict::Invalid
+    }
+}
+
+/// Stores the other members' addresses, unless they are stored already.
+pub(super) fn store_other_masters(directory: &Path, addresses: &[String]) -> io::Result<()> {
+    if other_masters(directory).as_deref() == Some(addresses) {
         return Ok(());
     }
-    write_private(
-        directory,
-        FILE,
-        &serde_json::json!((copy.checksum(), copy)).to_string(),
-    )
+    let text = addresses.join("\n");
+    write_spare(&directory.join(MASTERS_SPARE), text.as_bytes())
 }
 
 /// The other members when the master last ran, if that is known.
 pub(super) fn other_masters(directory: &Path) -> Option<Vec<String>> {
-    SpareCopy::read(directory).map(|copy| copy.other_masters)
+    let text = String::from_utf8(read_spare(&directory.join(MASTERS_SPARE))?).ok()?;
+    Some(text.lines().map(str::to_owned).collect())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs::{self, File};
+    use std::time::{Duration, UNIX_EPOCH};
+
     use super::*;
+
+    const SECRET: &str = "0123456789abcdefghij\n";
 
     #[test]
     fn a_damaged_secret_is_restored_and_a_replaced_one_stays() {
-        let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join(SECRET_FILE);
-        for (found, is_restored) in [
-            ("0123456789abcdeF\n", true),
-            ("01234567", true),
-            ("\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0", true),
-            ("", true),
-            ("0123456789abcdef\r\n", false),
-            ("fedcba9876543210\n", false),
+        // A disk leaves the file's time at 1, and a program changes it.
+        for (found, second, is_restored) in [
+            ("0123456789abcdefghiJ\n", 1, true),
+            ("0123456789XXXXXXXXXX\n", 1, true),
+            ("01234567", 2, true),
+            ("0123456789abcdefgh", 2, true),
+            ("\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0", 2, true),
+            ("", 2, true),
+            ("0123456789abcdefghij\r\n", 2, false),
+            ("0123456789abcdefghiJ\n", 2, false),
+            ("fedcba9876543210\n", 2, false),
         ] {
-            std::fs::write(&file, "0123456789abcdef\n").unwrap();
-            update(directory.path(), Vec::new()).unwrap();
-            std::fs::write(&file, found).unwrap();
-            assert_eq!(
-                repair(directory.path()).unwrap().len(),
-                usize::from(is_restored)
-            );
-            let expected = if is_restored {
-                "0123456789abcdef\n"
-            } else {
-                found
+            let directory = tempfile::tempdir().unwrap();
+            let file = directory.path().join(SECRET_FILE);
+            let n_repairs_after = |text: &str, second| {
+                fs::write(&file, text).unwrap();
+                let time = UNIX_EPOCH + Duration::from_secs(second);
+                File::open(&file).unwrap().set_modified(time).unwrap();
+                repair(directory.path()).len()
             };
-            assert_eq!(std::fs::read_to_string(&file).unwrap(), expected);
+            assert_eq!(n_repairs_after(SECRET, 1), 0);
+            assert_eq!(n_repairs_after(found, second), usize::from(is_restored));
+            let expected = if is_restored { SECRET } else { found };
+            assert_eq!(fs::read_to_string(&file).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn no_other_masters_differs_from_unknown_ones() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(other_masters(directory.path()), None);
+        for addresses in [vec![], vec!["a:5050".to_owned(), "b:5050".to_owned()]] {
+            store_other_masters(directory.path(), &addresses).unwrap();
+            assert_eq!(other_masters(directory.path()), Some(addresses));
         }
     }
 }
