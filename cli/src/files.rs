@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use allotment_files::internal::{Draft, FileMode};
 use allotment_types::text;
 
 use crate::exit::CliError;
@@ -20,11 +21,9 @@ pub(crate) fn read_text(label: &str, file: &Path) -> Result<String, CliError> {
     Ok(text.into_owned())
 }
 
-/// Creates a private temporary file that can be renamed to `file`.
-pub(crate) fn temporary_beside(file: &Path) -> anyhow::Result<tempfile::NamedTempFile> {
-    let directory = file.parent().filter(|it| !it.as_os_str().is_empty());
-    let created = tempfile::NamedTempFile::new_in(directory.unwrap_or_else(|| Path::new(".")));
-    created.map_err(|error| {
+/// Starts a replacement of `file` that only its owner can read.
+pub(crate) fn private_draft(file: &Path) -> anyhow::Result<Draft> {
+    Draft::create(file, FileMode::Private).map_err(|error| {
         crate::exit::usage(format!("cannot write {}: {}", file.display(), error.kind()))
     })
 }

@@ -1,9 +1,9 @@
 //! `allot master list` and related commands: the masters of a cluster, and their registry.
 
-use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use allotment_files::internal::{FileMode, replace};
 use allotment_operator::master::{STATUS_TIMEOUT, check, disks_of, masters, statuses};
 use allotment_proto::allot::change_masters_request::Change;
 use allotment_proto::allot::{AddMaster, BackupRequest, ChangeMastersRequest, MasterView};
@@ -161,16 +161,7 @@ async fn backup(ctx: &CliContext, file: PathBuf, data: Option<PathBuf>) -> anyho
         private::restrict_stdout();
         return output::bytes(&bytes);
     }
-    // Write to a temporary file and rename it, so that a backup is never partial.
-    let mut unfinished = file.clone().into_os_string();
-    unfinished.push(".new");
-    let written = std::fs::File::create(&unfinished)
-        .and_then(|mut out| {
-            private::restrict(unfinished.as_ref())?;
-            out.write_all(&bytes)?;
-            out.sync_all()
-        })
-        .and_then(|()| std::fs::rename(&unfinished, &file));
+    let written = replace(&file, &bytes, FileMode::Private);
     written.with_context(|| format!("cannot write {}", file.display()))?;
     let message = format!("wrote {} bytes to {}", bytes.len(), file.display());
     output::done(

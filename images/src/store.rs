@@ -17,11 +17,12 @@ mod layer_checks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
+use allotment_files::internal::{FileMode, replace};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -575,16 +576,11 @@ fn records<T: DeserializeOwned>(directory: &Path) -> io::Result<Vec<(PathBuf, T)
 
 /// Writes a record atomically.
 fn write_record(path: &Path, record: &impl Serialize) -> io::Result<()> {
-    let aside = path.with_extension("new");
-    let mut file = File::create(&aside)?;
     let mut fields: BTreeMap<String, serde_json::Value> =
         serde_json::from_value(serde_json::to_value(record)?)?;
     let checksum = crc32fast::hash(&serde_json::to_vec(&fields)?);
     fields.insert(RECORD_CHECKSUM.to_owned(), checksum.into());
-    file.write_all(&serde_json::to_vec(&fields)?)?;
-    file.sync_all()?;
-    fs::rename(&aside, path)?;
-    File::open(path.parent().unwrap_or_else(|| Path::new(".")))?.sync_all()
+    replace(path, &serde_json::to_vec(&fields)?, FileMode::Umask)
 }
 
 // Release 0.1.0 has these names.

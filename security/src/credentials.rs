@@ -5,13 +5,12 @@
 //! `curl --cacert FILE --cert FILE` accepts it unchanged. A holder may be empty, and then
 //! everything is plaintext. Its contents can be replaced while connections stay open.
 
-use std::fs::File;
 use std::io::Write as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
+use allotment_files::internal::{Draft, FileMode};
 use allotment_types::Timestamp;
 use pem::Pem;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData as _};
@@ -216,21 +215,11 @@ impl Material {
     /// # Errors
     /// Any I/O error.
     pub fn write(&self, file: &Path) -> std::io::Result<()> {
-        let directory = file.parent().filter(|f| !f.as_os_str().is_empty());
-        let directory = directory.unwrap_or_else(|| Path::new("."));
-        std::fs::create_dir_all(directory)?;
-        // Concurrent commands may write at the same time.
-        let mut temporary = tempfile::Builder::new()
-            .prefix(".credentials-")
-            .tempfile_in(directory)?;
-        temporary.write_all(self.to_pem().as_bytes())?;
-        if let Ok(old) = std::fs::metadata(file) {
-            // Root may renew a component's file. Others cannot change the owner, and need not.
-            let _ = std::os::unix::fs::fchown(temporary.as_file(), Some(old.uid()), None);
-        }
-        temporary.as_file().sync_all()?;
-        temporary.persist(file)?;
-        File::open(directory)?.sync_all()
+        file.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+        let mut draft = Draft::create(file, FileMode::Private)?;
+        draft.write_all(self.to_pem().as_bytes())?;
+        draft.keep_owner();
+        draft.commit().map(drop)
     }
 }
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::Path;
 
+use allotment_files::internal::{FileMode, replace_unsynced};
 use allotment_proto::allot::Firewall;
 use allotment_proto::groups::FIREWALL_RULES_MAX as RULES_MAX;
 use prost::Message;
@@ -150,9 +151,7 @@ impl NetworkManager {
             return Ok(());
         }
         // First, so that the next agent removes a table that it no longer needs.
-        let draft = file.with_extension("new");
-        let saved = std::fs::write(&draft, requested.encode_to_vec());
-        if let Err(error) = saved.and_then(|()| std::fs::rename(&draft, &file)) {
+        if let Err(error) = replace_unsynced(&file, &requested.encode_to_vec(), FileMode::Umask) {
             warn!(file = %file.display(), %error, "cannot save the groups' firewalls");
         }
         installed.table = None;

@@ -5,11 +5,12 @@
 //! state of CNI plugins needs cleanup, so only their records are synced to disk.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use allotment_files::internal::{FileMode, replace, replace_unsynced};
 use tracing::warn;
 
 use crate::assignments::{ContainerNetworkRecord, NetworkProvider};
@@ -72,7 +73,8 @@ impl NetworkStateStore {
             .flatten();
         let read = |entry: fs::DirEntry| {
             let record = serde_json::from_slice(&fs::read(entry.path()).ok()?).ok()?;
-            Some((entry.file_name().into_string().ok()?, record))
+            let container = entry.file_name().into_string().ok()?;
+            is_id(&container).then_some((container, record))
         };
         entries.flatten().filter_map(read).collect()
     }
@@ -83,19 +85,13 @@ impl NetworkStateStore {
         record: &ContainerNetworkRecord,
     ) -> Result<(), NetworkStoreError> {
         let file = self.file(container);
-        let draft = self.file(&format!(".{container}"));
         let write = || {
-            let mut written = File::create(&draft)?;
-            written.write_all(&serde_json::to_vec(record)?)?;
-            let is_durable = matches!(record.by, NetworkProvider::Plugins(_));
-            if is_durable {
-                written.sync_data()?;
+            let bytes = serde_json::to_vec(record)?;
+            if matches!(record.by, NetworkProvider::Plugins(_)) {
+                replace(&file, &bytes, FileMode::Umask)
+            } else {
+                replace_unsynced(&file, &bytes, FileMode::Umask)
             }
-            fs::rename(&draft, &file)?;
-            if is_durable {
-                File::open(self.directory.join("containers"))?.sync_all()?;
-            }
-            Ok(())
         };
         write().map_err(|error: io::Error| NetworkStoreError::Write { path: file, error })
     }

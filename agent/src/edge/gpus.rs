@@ -1,12 +1,13 @@
 //! Takes GPUs out of service: `/gpus`, the operator's check, and the file that outlasts a restart.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
 use allotment_client::guard::AuthContext;
+use allotment_files::internal::{FileMode, replace};
 use axum::extract::{self, State};
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -46,12 +47,8 @@ pub(super) fn load(work_dir: &Path) -> WithdrawnGpus {
 
 /// Blocks.
 pub(super) fn save(work_dir: &Path, withdrawn: &WithdrawnGpus) -> io::Result<()> {
-    let draft = work_dir.join(FILE_NAME).with_extension("new");
-    let mut file = File::create(&draft)?;
-    file.write_all(&serde_json::to_vec(withdrawn)?)?;
-    file.sync_all()?;
-    fs::rename(draft, work_dir.join(FILE_NAME))?;
-    File::open(work_dir)?.sync_all()
+    let bytes = serde_json::to_vec(withdrawn)?;
+    replace(&work_dir.join(FILE_NAME), &bytes, FileMode::Umask)
 }
 
 pub(super) fn router(queries: Queries) -> Router {

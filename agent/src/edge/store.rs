@@ -1,11 +1,12 @@
 //! The work directory: its lock, the agent's id, and the sandboxes of earlier runs.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use allotment_containerizer::clock;
+use allotment_files::internal::{FileMode, replace};
 use allotment_types::{AgentId, ExecutorId, FrameworkId, IdError, lock_soon};
 use serde::{Deserialize, Serialize};
 
@@ -247,13 +248,8 @@ pub(super) fn write_agent_id(directory: &Path, agent: &AgentId, boot_id: &str) -
         agent_id: agent.to_string(),
         boot_id: boot_id.to_owned(),
     };
-    let file = directory.join(ID);
-    let fresh = file.with_extension("new");
-    let mut written = File::create(&fresh)?;
-    written.write_all(&serde_json::to_vec(&persisted)?)?;
-    written.sync_all()?;
-    fs::rename(&fresh, &file)?;
-    File::open(directory.join("meta"))?.sync_all()
+    let bytes = serde_json::to_vec(&persisted)?;
+    replace(&directory.join(ID), &bytes, FileMode::Umask)
 }
 
 /// Deletes the agent's id, durably.

@@ -141,11 +141,7 @@ fn files_by_name(root: &Path) -> BTreeMap<String, Vec<PathBuf>> {
     while let Some(path) = pending.pop() {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         // Nothing reads a replaced log, a draft, or the log of a pool's agent.
-        if matches!(&*name, "raft.damaged" | "log")
-            || name.starts_with('.')
-            || name.starts_with("draft-")
-            || name.ends_with(".new")
-        {
+        if matches!(&*name, "raft.damaged" | "log") || name.starts_with('.') {
             continue;
         }
         if let Ok(entries) = fs::read_dir(&path) {

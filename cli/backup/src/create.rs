@@ -2,19 +2,20 @@
 //! the success with the masters.
 
 use std::fs::{DirBuilder, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Read, Seek as _, Write};
 use std::num::NonZeroUsize;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
+use allotment_files::internal::{Draft, FileMode};
 use allotment_operator::ClusterClient;
 use allotment_proto::allot::store_client::StoreClient;
 use allotment_proto::allot::{StoreCommitRequest, StoreOperation};
 use anyhow::Context as _;
 use jiff::Timestamp;
 use serde::Serialize;
-use tempfile::{NamedTempFile, TempDir};
+use tempfile::TempDir;
 
 use crate::cipher::Passphrase;
 use crate::collect::PartCollector;
@@ -72,9 +73,8 @@ pub async fn create(
     volumes: impl Future<Output = Vec<ExcludedData>>,
 ) -> Result<BackupReport, BackupError> {
     let directory = target_directory(&options.target)?;
-    let mut builder = tempfile::Builder::new();
-    builder.prefix(".allot-backup-");
-    let draft = builder.tempfile_in(&directory);
+    // The file's name is known only after the collection, but an unwritable directory fails now.
+    let draft = Draft::create(&directory.join("allot-backup"), FileMode::Private);
     let draft = draft.map_err(BackupError::writing(&directory))?;
     let staging = archive::scratch_directory()?;
 
@@ -113,11 +113,11 @@ pub async fn create(
         )
     };
     let written = tokio::task::spawn_blocking(writing).await;
-    let (draft, manifest) = written.context("the backup's writer failed")??;
+    let (mut draft, manifest) = written.context("the backup's writer failed")??;
     let unwritable = BackupError::writing(&file);
-    let persisted = draft.persist(&file).map_err(|it| unwritable(it.error))?;
+    draft.set_destination(&file);
+    let persisted = draft.commit().map_err(unwritable)?;
     let bytes = persisted.metadata().map_err(unwritable)?.len();
-    (File::open(&directory).and_then(|it| it.sync_all())).map_err(unwritable)?;
 
     let deleted = match options.target {
         BackupTarget::Directory {
@@ -225,15 +225,18 @@ impl Write for CancellableFile<'_> {
 
 /// Writes the archive, syncs it and reads it back. Blocks.
 fn write_draft(
-    draft: NamedTempFile,
+    draft: Draft,
     waiter: &Weak<()>,
     passphrase: Option<&Passphrase>,
     staging: &Path,
     mut manifest: BackupManifest,
-) -> Result<(NamedTempFile, BackupManifest), BackupError> {
+) -> Result<(Draft, BackupManifest), BackupError> {
     let path = draft.path().to_owned();
     let unwritable = BackupError::writing(&path);
-    let open = || draft.reopen().map(|file| CancellableFile(file, waiter));
+    let open = || {
+        let mut file = draft.file().try_clone()?;
+        file.rewind().map(|()| CancellableFile(file, waiter))
+    };
     let registry = staging.join(BackupPartKind::Registry.path(""));
     let bytes = std::fs::read(&registry).map_err(BackupError::reading(&registry))?;
     allotment_master::edge::verify_backup(bytes).context("the masters sent an invalid registry")?;

@@ -3,6 +3,7 @@
 use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 
+use allotment_files::internal::{Draft, FileMode};
 use anyhow::Context as _;
 
 use crate::components::shipped::SHIPPED;
@@ -66,13 +67,11 @@ impl EnvironmentFile {
                 return std::fs::write(path, self.text());
             };
             let old = std::fs::metadata(&file)?;
-            let mut draft = tempfile::NamedTempFile::new_in(file.parent().unwrap_or(&file))?;
+            let mut draft = Draft::create(&file, FileMode::Private)?;
             draft.write_all(self.text().as_bytes())?;
-            fchown(draft.as_file(), Some(old.uid()), Some(old.gid()))?;
-            draft.as_file().set_permissions(old.permissions())?;
-            draft.as_file().sync_all()?;
-            draft.persist(&file)?;
-            Ok(())
+            fchown(draft.file(), Some(old.uid()), Some(old.gid()))?;
+            draft.file().set_permissions(old.permissions())?;
+            draft.commit().map(drop)
         };
         replace().with_context(|| format!("cannot write {path}"))
     }

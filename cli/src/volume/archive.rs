@@ -48,13 +48,12 @@ pub(super) async fn export(
         return Ok(());
     }
     // A failed export must not replace an earlier archive.
-    let mut draft = files::temporary_beside(file)?;
+    let mut draft = files::private_draft(file)?;
     let unwritable = || format!("cannot write {}", file.display());
     while let Some(chunk) = chunks.try_next().await? {
         draft.write_all(&chunk).with_context(unwritable)?;
     }
-    draft.as_file().sync_all().with_context(unwritable)?;
-    draft.persist(file).with_context(unwritable)?;
+    draft.commit().with_context(unwritable)?;
     report(ctx, "exported", &[&volume.id], &volume.node)
 }
 

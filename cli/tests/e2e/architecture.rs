@@ -302,6 +302,75 @@ fn source_files(directory: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
+/// The functions, outside of tests, that write a file and rename it, or that make a temporary file
+/// that could be renamed.
+fn file_replacers(source: &str) -> Vec<&str> {
+    const WRITES: [&str; 5] = [
+        "fs::write(",
+        "File::create",
+        ".write_all(",
+        ".sync_all(",
+        ".sync_data(",
+    ];
+    const RENAMES: [&str; 4] = ["fs::rename(", "renameat(", "renameat_with(", "hard_link("];
+    const TEMPORARIES: [&str; 3] = ["NamedTempFile::", ".tempfile_in(", ".persist_noclobber("];
+    let product = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
+    let functions = product.split("fn ").skip(1).filter(|body| {
+        let has = |calls: &[&str]| calls.iter().any(|call| body.contains(call));
+        has(&TEMPORARIES) || (has(&WRITES) && has(&RENAMES))
+    });
+    let names = functions.filter_map(|body| body.split(['(', '<']).next());
+    names.collect()
+}
+
+#[test]
+fn a_hand_written_replacement_is_found_but_a_move_is_not() {
+    let source = "fn save() { fs::write(a, b); fs::rename(a, c) }
+        fn rotate() { fs::rename(a, c) }
+        fn store<T>() { NamedTempFile::new_in(d) }";
+    assert_eq!(file_replacers(source), ["save", "store"]);
+}
+
+#[test]
+fn only_one_module_replaces_files() {
+    // These move a directory, a link or an old file, commit a journal of several files, or deliver
+    // a user's results.
+    let exceptions = [
+        "agent/containerizer/src/supervisor/group_volumes/projection.rs: replace",
+        "agent/containerizer/src/supervisor/sandbox/volumes.rs: delete_files",
+        "agent/containerizer/src/supervisor/volume_adoption.rs: exchange_for_link",
+        "agent/containerizer/src/supervisor/volume_owner.rs: copy_record",
+        "agent/ingress/src/access_log.rs: write",
+        "cli/src/setup.rs: write_secret",
+        "framework-sdk/src/runtime/replication/writer.rs: make_durable",
+        "frameworks/batch/src/client/spool.rs: write_chunk",
+        "frameworks/batch/src/edge/output_files.rs: commit",
+        "frameworks/functions/src/map/download.rs: begin",
+    ];
+    let (root, mut found) = (root(), Vec::new());
+    let manifest = page("Cargo.toml");
+    let (_, members) = manifest.split_once("members = [").unwrap();
+    let (members, _) = members.split_once(']').unwrap();
+    for member in members.split('"').skip(1).step_by(2) {
+        if ["types/files", "benches"].contains(&member) {
+            continue;
+        }
+        for file in source_files(&root.join(member).join("src")) {
+            let name = file.strip_prefix(&root).unwrap().to_str().unwrap();
+            if !name.contains("tests") {
+                let source = page(name);
+                let functions = file_replacers(&source).into_iter();
+                found.extend(functions.map(|function| format!("{name}: {function}")));
+            }
+        }
+    }
+    found.sort();
+    assert_eq!(
+        found, exceptions,
+        "use `replace` or `Draft` of `allotment_files::internal`"
+    );
+}
+
 /// The first segment of every path that starts with `crate::`, outside comments.
 fn imported_modules(source: &str) -> BTreeSet<String> {
     let code: String = source

@@ -10,6 +10,7 @@ use std::mem::MaybeUninit;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use allotment_files::internal::{Draft, FileMode};
 use rustix::fs::{AtFlags, FileType, OFlags, RawDir, fchmod, mkdirat, symlinkat, unlinkat};
 
 use crate::archive::{self, ResultHeader};
@@ -21,7 +22,6 @@ use crate::selection::is_denied_or_gone;
 use crate::task::RESULTS_FILE;
 
 const DIRECTORY_MODE: u32 = 0o755;
-const RESULTS_DRAFT: &str = ".allot.results.part";
 
 /// What is known about a directory's contents.
 #[derive(Debug)]
@@ -264,7 +264,7 @@ fn is_unchanged(found: &FoundEntry<'_>, entry: &ManifestEntry) -> bool {
 /// An archive that is created with its first entry. An unfinished one is deleted.
 struct ResultsWriter<'a> {
     sandbox: &'a File,
-    draft: Option<BufWriter<File>>,
+    draft: Option<BufWriter<Draft>>,
 }
 
 impl ResultsWriter<'_> {
@@ -318,8 +318,7 @@ impl ResultsWriter<'_> {
         let draft = match &mut self.draft {
             Some(draft) => draft,
             None => {
-                let _from_a_crash = unlinkat(self.sandbox, RESULTS_DRAFT, AtFlags::empty());
-                let file = files::create_entry(self.sandbox, RESULTS_DRAFT.as_bytes(), 0o600)?;
+                let file = Draft::create_in(self.sandbox, RESULTS_FILE, FileMode::Private)?;
                 let draft = self.draft.insert(BufWriter::new(file));
                 draft.write_all(&archive::MAGIC)?;
                 draft
@@ -328,25 +327,11 @@ impl ResultsWriter<'_> {
         archive::write_entry(draft, header, data)
     }
 
-    fn finish(mut self) -> io::Result<bool> {
-        let Some(draft) = &mut self.draft else {
+    fn finish(self) -> io::Result<bool> {
+        let Some(mut draft) = self.draft else {
             return Ok(false);
         };
-        archive::write_entry(draft, &ResultHeader::default(), &mut io::empty())?;
-        draft.flush()?;
-        draft.get_ref().sync_all()?;
-        rustix::fs::renameat(self.sandbox, RESULTS_DRAFT, self.sandbox, RESULTS_FILE)?;
-        self.draft = None;
-        // Not every network file system can sync a directory.
-        let _ = self.sandbox.sync_all();
-        Ok(true)
-    }
-}
-
-impl Drop for ResultsWriter<'_> {
-    fn drop(&mut self) {
-        if self.draft.is_some() {
-            let _left_to_the_agent = unlinkat(self.sandbox, RESULTS_DRAFT, AtFlags::empty());
-        }
+        archive::write_entry(&mut draft, &ResultHeader::default(), &mut io::empty())?;
+        draft.into_inner()?.commit().map(|_| true)
     }
 }

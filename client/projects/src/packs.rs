@@ -6,10 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, BufReader, Read, Write as _};
+use std::io::{self, BufReader, Read};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use allotment_files::internal::{FileMode, replace, replace_unsynced};
 
 use crate::digest::{CHUNK_LEN, DIGEST_LEN, Digest};
 use crate::manifest::{Manifest, ManifestEntry};
@@ -233,17 +235,8 @@ pub fn files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
 /// # Errors
 /// An I/O error.
 pub fn replace_file(path: &Path, bytes: &[u8], durability: Durability) -> io::Result<()> {
-    let directory = path.parent().unwrap_or(path);
-    let mut draft = tempfile::Builder::new()
-        .suffix(".part")
-        .tempfile_in(directory)?;
-    draft.write_all(bytes)?;
-    if durability == Durability::Cached {
-        return Ok(draft.persist(path).map(drop)?);
+    match durability {
+        Durability::Synced => replace(path, bytes, FileMode::Private),
+        Durability::Cached => replace_unsynced(path, bytes, FileMode::Private),
     }
-    draft.as_file().sync_all()?;
-    draft.persist(path)?;
-    // Not every network file system can sync a directory.
-    let _ = File::open(directory)?.sync_all();
-    Ok(())
 }

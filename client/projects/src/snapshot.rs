@@ -6,8 +6,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
 use std::path::{Path, PathBuf};
 
+use allotment_files::internal::{Draft, FileMode};
 use prost::Message as _;
-use tempfile::NamedTempFile;
 
 use crate::digest::{Digest, read_chunks};
 use crate::files::{FileStamp, SECOND_NS, as_path};
@@ -145,9 +145,8 @@ struct CachedFile {
 
 /// The digests of one project's files, stored as a checksum and a sequence of [`CachedFile`]s.
 struct DigestCache {
-    path: PathBuf,
     known: BTreeMap<Vec<u8>, CachedFile>,
-    draft: NamedTempFile,
+    draft: Draft,
     started_ns: i64,
     encoded: Vec<u8>,
 }
@@ -164,11 +163,10 @@ impl DigestCache {
                 known.insert(std::mem::take(&mut file.path), file);
             }
         }
-        let draft = NamedTempFile::new_in(directory)?;
+        let draft = Draft::create(&path, FileMode::Private)?;
         Ok(Self {
-            started_ns: FileStamp::of(draft.as_file())?.changed_ns,
+            started_ns: FileStamp::of(draft.file())?.changed_ns,
             encoded: Vec::new(),
-            path,
             known,
             draft,
         })
@@ -199,6 +197,6 @@ impl DigestCache {
     fn save(mut self) -> io::Result<()> {
         (self.draft).write_all(&crc32fast::hash(&self.encoded).to_le_bytes())?;
         self.draft.write_all(&self.encoded)?;
-        Ok(self.draft.persist(self.path).map(drop)?)
+        self.draft.commit_unsynced().map(drop)
     }
 }

@@ -24,6 +24,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use allotment_files::internal::{FileMode, create_once, replace};
 use allotment_framework_sdk::runtime::replication::{DatabaseCommitter, ReplicatedDirectory};
 use prost::Message as _;
 use redb::{
@@ -178,18 +179,9 @@ impl QueueStore {
         std::fs::create_dir_all(directory).map_err(io("cannot create", directory))?;
         let path = directory.join("name");
         if !path.exists() {
-            // A hard link is atomic and the first of several processes wins, even over NFS.
             let name = uuid::Uuid::new_v4().to_string();
-            let draft = directory.join(format!("name-{name}"));
-            std::fs::write(&draft, &name).map_err(io("cannot write", &draft))?;
-            let linked = std::fs::hard_link(&draft, &path);
-            std::fs::remove_file(&draft).map_err(io("cannot remove", &draft))?;
-            match linked {
-                Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {
-                    return Err(io("cannot write", &path)(error));
-                }
-                Ok(()) | Err(_) => {}
-            }
+            create_once(&path, name.as_bytes(), FileMode::Umask)
+                .map_err(io("cannot write", &path))?;
         }
         let name = std::fs::read_to_string(&path).map_err(io("cannot read", &path))?;
         Ok(name.trim().to_owned())
@@ -210,12 +202,8 @@ impl QueueStore {
         if Self::cluster(directory).as_deref() == Some(cluster) {
             return Ok(());
         }
-        let (file, fresh) = (
-            directory.join(CLUSTER_ID_FILE),
-            directory.join("cluster.new"),
-        );
-        let written = std::fs::write(&fresh, cluster);
-        let written = written.and_then(|()| std::fs::rename(&fresh, &file));
+        let file = directory.join(CLUSTER_ID_FILE);
+        let written = replace(&file, cluster.as_bytes(), FileMode::Umask);
         written.map_err(|source| QueueStoreError::Io {
             action: "cannot write",
             path: file,

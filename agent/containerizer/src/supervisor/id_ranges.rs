@@ -4,10 +4,12 @@
 //! `useradd`, SSSD and systemd leave unused.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
+
+use allotment_files::internal::{FileMode, replace};
 
 use super::super::protocol::id_map::RANGE_LEN;
 use super::error::ImageProvisionError;
@@ -73,12 +75,7 @@ impl IdRanges {
     }
 
     fn write(&self, assigned: &AssignedIdRanges) -> io::Result<()> {
-        let draft = self.file.with_extension("new");
-        let mut file = File::create(&draft)?;
-        file.write_all(&serde_json::to_vec(assigned)?)?;
-        file.sync_all()?;
-        fs::rename(&draft, &self.file)?;
-        File::open(self.file.with_file_name("."))?.sync_all()
+        replace(&self.file, &serde_json::to_vec(assigned)?, FileMode::Umask)
     }
 }
 

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use allotment_files::internal::{Draft, FileMode};
 use allotment_security::accounts::{self, Account};
 use nix::unistd::geteuid;
 
@@ -184,11 +185,11 @@ impl ContainerUser {
                 return Ok(());
             }
             // Running tasks have the file mounted, so it is replaced and not rewritten.
-            let draft = path.with_extension("new");
             fs::create_dir_all(&directory)?;
-            fs::write(&draft, text)?;
-            super::permissions::set_mode(&draft, 0o644)?;
-            fs::rename(draft, path)
+            let mut draft = Draft::create(&path, FileMode::Private)?;
+            io::Write::write_all(&mut draft, &text)?;
+            super::permissions::set_mode(draft.path(), 0o644)?;
+            draft.commit_unsynced().map(drop)
         };
         entries
             .into_iter()

@@ -17,6 +17,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use allotment_files::internal::{FileMode, replace};
 use nix::fcntl::AtFlags;
 use nix::unistd::{Gid, Uid, fchownat, geteuid};
 use rustix::fs::{CWD, Dir, FileType, Mode, OFlags, Stat, fstat, openat};
@@ -191,8 +192,7 @@ impl VolumeOwners {
             // As in any other volume, the image's other users can read it.
             permissions::set_mode(volume, 0o755)?;
         }
-        let is_shared =
-            volume_use.is_shared && shared::add_user(&self.work_dir, volume_use, container, user)?;
+        let is_shared = volume_use.is_shared && shared::add_user(&self.work_dir, volume_use, user)?;
         let Some((uid, gid, _)) = user.host_credentials() else {
             return Ok(());
         };
@@ -256,7 +256,7 @@ impl VolumeOwners {
             is_linked: volume_use.is_linked,
             writer: (!volume_use.read_only).then(|| container.to_string()),
         };
-        write_record(&path, &record, container)
+        write_record(&path, &record)
     }
 
     /// Lets a user reach a volume through a symlink. Other users of symlinks traverse the same
@@ -318,12 +318,9 @@ fn read_record<T: DeserializeOwned>(path: &Path) -> Option<T> {
     serde_json::from_slice(&fs::read(path).ok()?).ok()
 }
 
-fn write_record(path: &Path, record: &impl Serialize, container: &ContainerId) -> io::Result<()> {
-    let draft = path.with_file_name(format!(".{container}"));
+fn write_record(path: &Path, record: &impl Serialize) -> io::Result<()> {
     fs::create_dir_all(path.parent().ok_or(ErrorKind::InvalidInput)?)?;
-    fs::write(&draft, serde_json::to_vec(record)?)?;
-    fs::File::open(&draft)?.sync_all()?;
-    fs::rename(draft, path)
+    replace(path, &serde_json::to_vec(record)?, FileMode::Umask)
 }
 
 /// Changes the owner of everything in a tree. It follows no link, whatever is renamed meanwhile.

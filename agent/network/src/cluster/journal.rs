@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use allotment_files::internal::{Draft, FileMode};
 use allotment_proto::allot::NetworkUpdate;
 use prost::Message;
 
@@ -65,13 +66,11 @@ impl EndpointJournal {
                 (file, room - encoded.len())
             }
             _ => {
-                let (draft, snapshot) =
-                    (self.path.with_extension("new"), encode(&table.snapshot()));
-                let mut file = File::create(&draft)?;
-                file.write_all(header()?.as_bytes())?;
-                file.write_all(&snapshot)?;
-                fs::rename(&draft, &self.path)?;
-                (file, snapshot.len().max(COMPACT_MIN))
+                let snapshot = encode(&table.snapshot());
+                let mut draft = Draft::create(&self.path, FileMode::Umask)?;
+                draft.write_all(header()?.as_bytes())?;
+                draft.write_all(&snapshot)?;
+                (draft.commit_unsynced()?, snapshot.len().max(COMPACT_MIN))
             }
         });
         Ok(())

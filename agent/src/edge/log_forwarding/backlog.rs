@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use allotment_files::internal::{FileMode, replace};
 use allotment_proto::output_files::PLAIN;
 use serde::{Deserialize, Serialize};
 
@@ -179,19 +180,7 @@ impl LogBacklog {
         if !std::mem::take(&mut self.is_dirty) {
             return;
         }
-        let draft = path.with_extension("new");
-        let write = || {
-            let mut options = std::fs::File::options();
-            std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-            let mut file = options
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .open(&draft)?;
-            std::io::Write::write_all(&mut file, &serde_json::to_vec(self)?)?;
-            file.sync_data()?;
-            std::fs::rename(&draft, path)
-        };
+        let write = || replace(path, &serde_json::to_vec(self)?, FileMode::Private);
         if let Err(error) = write() {
             tracing::warn!(%error, path = %path.display(), "cannot save the log positions");
         }

@@ -3,11 +3,12 @@
 //! The id is stored next to the agent's own id in the work directory, in a file that earlier
 //! versions ignore.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use allotment_files::internal::{FileMode, replace};
 use allotment_proto::allot::GetLeaderResponse;
 
 const FILE: &str = "meta/cluster";
@@ -79,23 +80,13 @@ impl ClusterMembership {
         if known.as_deref() == Some(cluster) {
             return;
         }
-        if let Err(error) = write(&self.file, cluster) {
+        let line = format!("{cluster}\n");
+        if let Err(error) = replace(&self.file, line.as_bytes(), FileMode::Umask) {
             // This process still knows the id; the next one learns it from a master again.
             tracing::warn!(%error, "cannot store this agent's cluster id");
         }
         *known = Some(cluster.to_owned());
     }
-}
-
-/// Writes the file atomically.
-fn write(file: &Path, cluster: &str) -> io::Result<()> {
-    let fresh = file.with_extension("new");
-    let mut written = File::create(&fresh)?;
-    writeln!(written, "{cluster}")?;
-    written.sync_all()?;
-    fs::rename(&fresh, file)?;
-    file.parent()
-        .map_or(Ok(()), |directory| File::open(directory)?.sync_all())
 }
 
 #[cfg(test)]

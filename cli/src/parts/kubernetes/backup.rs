@@ -13,14 +13,13 @@ use crate::output;
 
 pub(super) async fn save(ctx: &CliContext, file: &Path) -> anyhow::Result<()> {
     let installation = installation(ctx).await?;
-    let mut out = BufWriter::new(crate::files::temporary_beside(file)?);
+    let mut out = BufWriter::new(crate::files::private_draft(file)?);
     let n_keys = backup::save(&installation, &mut out).await?;
     let finish = || {
         let written = out
             .into_inner()
             .map_err(std::io::IntoInnerError::into_error)?;
-        written.as_file().sync_all()?;
-        anyhow::Ok(written.persist(file)?)
+        written.commit()
     };
     finish().with_context(|| format!("cannot write {}", file.display()))?;
     let result = json!({ "file": file.to_string_lossy(), "objects": n_keys });

@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use allotment_files::internal::Draft;
 use allotment_kubernetes::plane::Installation;
 use allotment_kubernetes::{KubernetesLogin, NAME, forwarder, plane};
 use allotment_security::{Credentials, private};
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::context::CliContext;
 use crate::exit::{CliError, usage};
-use crate::files::temporary_beside;
+use crate::files::private_draft;
 use crate::rpc::PeerComponent;
 use crate::{discover, files, http, output};
 
@@ -36,7 +37,7 @@ pub(super) struct KubeconfigArgs {
 pub(super) struct Kubeconfig {
     path: PathBuf,
     content: Value,
-    replacement: tempfile::NamedTempFile,
+    replacement: Draft,
 }
 
 impl KubeconfigArgs {
@@ -76,7 +77,7 @@ impl KubeconfigArgs {
             }
         };
         Ok(Kubeconfig {
-            replacement: temporary_beside(&path)?,
+            replacement: private_draft(&path)?,
             path,
             content,
         })
@@ -102,7 +103,7 @@ impl Kubeconfig {
         }
         let text = serde_yaml_ng::to_string(&self.content)?;
         let written = self.replacement.write_all(text.as_bytes());
-        let written = written.and_then(|()| Ok(self.replacement.persist(&self.path)?));
+        let written = written.and_then(|()| self.replacement.commit());
         written.with_context(|| format!("cannot write {}", self.path.display()))?;
         Ok(format!(
             "kubectl now uses the context allot in {}",

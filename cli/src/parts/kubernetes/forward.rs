@@ -11,7 +11,7 @@ use allotment_kubernetes::{KubernetesLogin, NAME};
 use anyhow::{Context as _, ensure};
 
 use crate::exit::usage;
-use crate::files::temporary_beside;
+use crate::files::private_draft;
 
 const POLL: Duration = Duration::from_millis(10);
 const POLLS_MAX: u32 = 1000;
@@ -43,9 +43,9 @@ pub(super) async fn start(port: u16, login: &KubernetesLogin) -> anyhow::Result<
     let content = serde_json::to_vec(&ForwarderTargets { servers, authority })?;
     if std::fs::read(&file).ok().as_ref() != Some(&content) {
         allotment_operator::host::create_directory(&directory)?;
-        let mut replacement = temporary_beside(&file)?;
+        let mut replacement = private_draft(&file)?;
         let written = replacement.write_all(&content);
-        let written = written.and_then(|()| Ok(replacement.persist(&file)?));
+        let written = written.and_then(|()| replacement.commit_unsynced());
         written.with_context(|| format!("cannot write {}", file.display()))?;
     }
     if forwarder::touch(port).await {

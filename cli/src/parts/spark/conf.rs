@@ -8,6 +8,7 @@ use std::io::{ErrorKind, Write as _};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
+use allotment_files::internal::{Draft, FileMode};
 use allotment_operator::host::{create_directory, state_directory};
 use allotment_spark::SparkSiteSettings;
 use allotment_spark::core::manifest::USER_LABEL;
@@ -238,12 +239,12 @@ fn merged(generated: &str, before: &str) -> String {
 /// owner.
 fn write(file: &Path, text: &str) -> anyhow::Result<()> {
     let writing = || {
-        let mut new = tempfile::NamedTempFile::new_in(file.parent().unwrap_or(file))?;
+        let mut new = Draft::create(file, FileMode::Private)?;
         if let Ok(old) = file.metadata() {
-            new.as_file().set_permissions(old.permissions())?;
+            new.file().set_permissions(old.permissions())?;
         }
         new.write_all(text.as_bytes())?;
-        anyhow::Ok(new.persist(file).map(drop)?)
+        new.commit().map(drop)
     };
     writing().with_context(|| {
         format!(

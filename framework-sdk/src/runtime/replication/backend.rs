@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use allotment_files::internal::sync_directory;
 use redb::backends::FileBackend;
 use redb::{BackendError, ReadableDatabase as _, StorageBackend, TableDefinition};
 
@@ -84,7 +85,7 @@ pub(super) fn open(
 ) -> Result<(redb::Database, DatabaseCommitter), redb::DatabaseError> {
     let file = super::checked_file::open_private(&log.tree.main_file());
     let file = file.inspect_err(|error| log.tree.disk.report_io(error))?;
-    super::local::sync_directory(&log.tree.root)?;
+    sync_directory(&log.tree.root)?;
     let committer = DatabaseCommitter {
         log: Some(Arc::clone(log)),
         is_committing: Arc::default(),

@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use allotment_client::disk::drop_cache;
+use allotment_files::internal::{FileMode, replace};
 use bytes::Bytes;
 use prost::Message as _;
 
-use super::local::{sync_directory, unless_missing};
+use super::local::unless_missing;
 use super::tree::{path_from_wire, path_to_wire};
 
 /// The extension of the file with the synced length.
@@ -131,16 +132,6 @@ fn open_for_append(path: &Path) -> io::Result<File> {
     options.append(true).create(true).mode(0o600).open(path)
 }
 
-fn replace_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let draft = path.with_extension("new");
-    let mut file = open_for_append(&draft)?;
-    file.set_len(0)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&draft, path)?;
-    path.parent().map_or(Ok(()), sync_directory)
-}
-
 #[derive(Debug)]
 pub(super) struct ChecksumLog {
     path: PathBuf,
@@ -249,7 +240,7 @@ impl ChecksumLog {
         // It needs no sync, because an earlier length is true too.
         match unless_missing(File::options().write(true).open(&path))? {
             Some(file) => file.write_all_at(&extent, 0)?,
-            None => replace_durably(&path, &extent)?,
+            None => replace(&path, &extent, FileMode::Private)?,
         }
         (self.n_records, self.is_synced) = (n_records, true);
         Ok(())
@@ -278,11 +269,11 @@ impl ChecksumLog {
         self.n_records = None;
         // The new file may be shorter. A damaged one must still look damaged after a crash.
         if !self.is_damaged {
-            replace_durably(&extent, &encode_extent(0))?;
+            replace(&extent, &encode_extent(0), FileMode::Private)?;
         }
-        replace_durably(&self.path, &bytes)?;
+        replace(&self.path, &bytes, FileMode::Private)?;
         self.file_len = bytes.len() as u64;
-        replace_durably(&extent, &encode_extent(self.file_len))?;
+        replace(&extent, &encode_extent(self.file_len), FileMode::Private)?;
         (self.n_records, self.is_synced, self.is_damaged) = (Some(self.files.len()), true, false);
         Ok(())
     }

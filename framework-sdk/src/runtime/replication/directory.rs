@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use allotment_client::disk::{DiskFaultKind, DiskSpace};
+use allotment_files::internal::sync_directory;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
@@ -14,7 +15,7 @@ use super::backend::{self, DatabaseCommitter};
 use super::checked_file::CheckedFile;
 use super::error::{ReplicationError, blocking};
 use super::group::{Admission, GroupMember, LocalReplica, ReplicaGroup, StartPolicy};
-use super::local::{FORCE_START_FILE, sync_directory, unless_missing};
+use super::local::{FORCE_START_FILE, unless_missing};
 use super::lock;
 use super::log::ChangeLog;
 use super::position::Position;

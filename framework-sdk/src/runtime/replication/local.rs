@@ -1,11 +1,12 @@
 //! A replica's identity and progress, in the subdirectory `replica` of its data directory.
 
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, ErrorKind, Write as _};
+use std::fs::{self, DirBuilder};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use allotment_client::disk::DiskFaultKind;
+use allotment_files::internal::{FileMode, create_once, replace, sync_directory};
 use serde_json::Value;
 
 use super::checksum_log::ChecksumLog;
@@ -74,14 +75,8 @@ impl DataTree {
         created.map_err(ReplicationError::io("create", &directory))?;
         let path = self.private(ID_FILE);
         if !path.exists() {
-            let draft = self.write_draft(uuid::Uuid::new_v4().simple().to_string().as_bytes())?;
-            // A hard link is atomic and the first of several processes wins, even over NFS.
-            let linked = fs::hard_link(&draft, &path).or_else(|error| match error.kind() {
-                ErrorKind::AlreadyExists => Ok(()),
-                _ => Err(error),
-            });
-            let done = linked.and_then(|()| fs::remove_file(&draft));
-            let done = done.and_then(|()| sync_directory(&directory));
+            let id = uuid::Uuid::new_v4().simple().to_string();
+            let done = create_once(&path, id.as_bytes(), FileMode::Umask);
             let done = done.and_then(|()| sync_directory(&self.root));
             done.map_err(ReplicationError::io("write", &path))?;
         }
@@ -117,8 +112,8 @@ impl DataTree {
             local.id = uuid::Uuid::new_v4().simple().to_string();
         }
         if fs::read(&path).ok().as_deref() != Some(local.id.as_bytes()) {
-            let draft = self.write_draft(local.id.as_bytes())?;
-            fs::rename(draft, &path).map_err(ReplicationError::io("write", &path))?;
+            replace(&path, local.id.as_bytes(), FileMode::Umask)
+                .map_err(ReplicationError::io("write", &path))?;
         }
         Ok(local)
     }
@@ -208,38 +203,17 @@ impl DataTree {
         let mut fields = serde_json::json!(local);
         fields[ID_FIELD] = local.id.as_str().into();
         fields[CHECKSUM_FIELD] = checksum_of(local).into();
-        let draft = self.write_draft(fields.to_string().as_bytes())?;
-        let saved = fs::rename(draft, &path).and_then(|()| {
-            match local.has_peers {
-                true if self.has_peers_marker() => {}
-                true => (self.rewrite_checksums())
+        let saved = replace(&path, fields.to_string().as_bytes(), FileMode::Umask);
+        let saved = saved.and_then(|()| {
+            match (local.has_peers, self.has_peers_marker()) {
+                (true, true) | (false, false) => return Ok(()),
+                (true, false) => (self.rewrite_checksums())
                     .and_then(|()| fs::write(self.private(PEERS_MARKER), ""))?,
-                false => drop(unless_missing(fs::remove_file(self.private(PEERS_MARKER)))?),
+                (false, true) => drop(unless_missing(fs::remove_file(self.private(PEERS_MARKER)))?),
             }
             sync_directory(&self.private(""))
         });
         saved.map_err(ReplicationError::io("write", &path))
-    }
-
-    fn write_draft(&self, contents: &[u8]) -> Result<PathBuf, ReplicationError> {
-        let path = self.private(&format!("draft-{}", uuid::Uuid::new_v4()));
-        let written = File::create(&path).and_then(|mut file| {
-            file.write_all(contents)?;
-            file.sync_all()
-        });
-        if let Err(error) = written {
-            let _maybe_missing = fs::remove_file(&path);
-            return Err(ReplicationError::io("write", &path)(error));
-        }
-        Ok(path)
-    }
-}
-
-pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
-    match File::open(path).and_then(|directory| directory.sync_all()) {
-        // Not every network file system can sync a directory.
-        Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
-        result => result,
     }
 }
 

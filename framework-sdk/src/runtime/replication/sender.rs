@@ -9,13 +9,13 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use allotment_files::internal::sync_directory;
 use allotment_proto::allot::replication_change::Change;
 use allotment_proto::allot::{ReplicaInstall, ReplicaWrite};
 use bytes::Bytes;
 
 use super::checksum_log::FileChecksum;
 use super::error::ReplicationError;
-use super::local::sync_directory;
 use super::lock;
 use super::log::{ChangeLog, OutgoingStream};
 use super::tree::{BLOCK_LEN, EntryStamp, block_digest, if_readable, path_to_wire};

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use allotment_client::disk::{DiskFaultKind, DiskSpace};
+use allotment_files::internal::sync_directory;
 use allotment_proto::allot::replication_change::Change;
 use allotment_proto::allot::{ReplicaEntry, ReplicaInstall, ReplicationBatch, ReplicationChange};
 use bytes::Bytes;
@@ -23,7 +24,7 @@ use prost::Message as _;
 
 use super::checked_file::{CheckedFile, open_private, read_hint};
 use super::error::ReplicationError;
-use super::local::{remove_any, sync_directory, unless_missing};
+use super::local::{remove_any, unless_missing};
 use super::position::Position;
 use super::tree::{DataTree, TreeListing, block_digest, path_from_wire};
 

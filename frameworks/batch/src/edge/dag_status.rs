@@ -9,6 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use allotment_files::internal::{FileMode, replace_unsynced};
 use allotment_proto::internal::allot::{DagView, ReportDagRequest};
 use prost::Message as _;
 use tonic::Status;
@@ -81,10 +82,9 @@ impl QueueServer {
                 .iter()
                 .for_each(|path| spool_dir::discard(&replicas, path));
             if let Some((dag, _)) = cache.0.front() {
-                let (path, draft) = (path_of(dag.cluster), directory.join("report.part"));
+                let path = path_of(dag.cluster);
                 let stored = fs::create_dir_all(&directory)
-                    .and_then(|()| fs::write(&draft, dag.encode_to_vec()))
-                    .and_then(|()| fs::rename(&draft, &path));
+                    .and_then(|()| replace_unsynced(&path, &dag.encode_to_vec(), FileMode::Umask));
                 stored.map_err(|error| {
                     Status::internal(format!("cannot write {}: {error}", path.display()))
                 })?;

@@ -3,10 +3,11 @@
 //! Each task of a run has a directory with its files, numbered in order, and a manifest that says
 //! where they belong. The manifest is written last, so a directory without one is ignored.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
+use allotment_files::internal::{FileMode, replace};
 use prost::Message as _;
 
 use super::submit_files::FileHost;
@@ -103,13 +104,7 @@ impl KeptManifest {
     /// Stores the manifest durably, after all files have arrived.
     pub(super) fn write(&self, directory: &str) -> Result<(), OutputTransferError> {
         let path = Path::new(directory).join(MANIFEST);
-        let draft = path.with_extension("part");
-        let written = File::create(&draft).and_then(|mut file| {
-            file.write_all(&self.encode_to_vec())?;
-            file.sync_all()?;
-            fs::rename(&draft, &path)?;
-            File::open(directory)?.sync_all()
-        });
+        let written = replace(&path, &self.encode_to_vec(), FileMode::Umask);
         written.map_err(|error| OutputTransferError::Write {
             path: path.display().to_string(),
             error: error.to_string(),

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use allotment_files::internal::{FileMode, replace, sync_directory};
 use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
 use allotment_framework_sdk::runtime::{Failure, now};
 use http::StatusCode;
@@ -84,14 +85,9 @@ fn store(directory: &Path, hash: &str, bytes: &[u8]) -> io::Result<()> {
         .recursive(true)
         .mode(0o700)
         .create(directory)?;
-    let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    file.write_all(bytes)?;
-    file.as_file().sync_all()?;
-    file.persist(directory.join(hash))?;
-    directory
-        .ancestors()
-        .take(3)
-        .try_for_each(|it| File::open(it)?.sync_all())
+    replace(&directory.join(hash), bytes, FileMode::Private)?;
+    // The role's directory and the one above it may be new.
+    (directory.ancestors().skip(1).take(2)).try_for_each(sync_directory)
 }
 
 /// Deletes the unused archives beyond the limits, the least recently used first.

@@ -9,6 +9,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use allotment_files::internal::{FileMode, replace_unsynced};
 use anyhow::Context as _;
 
 use crate::client;
@@ -131,9 +132,8 @@ impl ProviderRecord {
 
     /// Stores a value atomically.
     pub(crate) fn set(&self, key: &str, value: &str) -> anyhow::Result<()> {
-        let (new, path) = (self.path.join("new"), self.path.join(key));
-        fs::write(&new, value)
-            .and_then(|()| fs::rename(&new, &path))
+        let path = self.path.join(key);
+        replace_unsynced(&path, value.as_bytes(), FileMode::Umask)
             .with_context(|| format!("cannot write {}", path.display()))
     }
 

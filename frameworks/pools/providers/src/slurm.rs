@@ -1,9 +1,9 @@
 //! Agents as Slurm jobs, through `sbatch`, `squeue` and `scancel`.
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use allotment_files::internal::{FileMode, replace_unsynced};
 use allotment_types::shell::quote;
 use anyhow::{Context as _, ensure};
 
@@ -187,9 +187,8 @@ impl ProviderSite for SlurmSite<'_> {
         squeue.arg(format!("--user={}", nix::unistd::getuid()));
         squeue.args(["--all", "--noheader", "--states=all"]);
         let printed = client::run(squeue.arg("--format=%i|%T|%N|%j|%r"), "")?;
-        let mut draft = tempfile::NamedTempFile::new_in(&self.request.directory)?;
-        draft.write_all(printed.as_bytes())?;
-        draft.persist(self.request.directory.join(LAST_LISTING))?;
+        let listing = self.request.directory.join(LAST_LISTING);
+        replace_unsynced(&listing, printed.as_bytes(), FileMode::Private)?;
         let mut jobs = Vec::new();
         for (job, failed_node) in printed.lines().filter_map(job) {
             if let Some(node) = failed_node.filter(|_| is_owned(&job.name, &self.request.owner)) {

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use allotment_files::internal::{FileMode, replace};
 
 /// A directory of files. Creating a file is durable. Appended bytes are durable only after a sync.
 pub trait StoreDirectory: std::fmt::Debug + Send {
@@ -76,10 +78,6 @@ impl DiskDirectory {
         };
         Ok(&mut self.open.insert((name.to_owned(), file)).1)
     }
-
-    fn sync_directory(&self) -> io::Result<()> {
-        File::open(&self.path)?.sync_all()
-    }
 }
 
 impl StoreDirectory for DiskDirectory {
@@ -100,14 +98,7 @@ impl StoreDirectory for DiskDirectory {
     }
 
     fn create(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        let unfinished = self.path.join(format!("{name}.new"));
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let mut file = options.open(&unfinished)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&unfinished, self.path.join(name))?;
-        self.sync_directory()
+        replace(&self.path.join(name), bytes, FileMode::Private)
     }
 
     fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {

@@ -14,6 +14,7 @@ mod directory;
 
 use std::io;
 
+use allotment_files::internal::is_draft;
 use allotment_proto::allot;
 use prost::Message as _;
 use raft::eraftpb::{Entry, HardState, Snapshot};
@@ -346,7 +347,8 @@ impl RaftStore {
         let base = index_of(&self.log, "log-").unwrap_or_default();
         for name in names {
             let index = index_of(name, "log-").or_else(|| index_of(name, "snapshot-"));
-            let unfinished = name.ends_with(".new");
+            // The drafts of release 0.3.0 and earlier end in `.new`.
+            let unfinished = is_draft(name) || name.ends_with(".new");
             if unfinished || index.is_some_and(|index| index != base) {
                 self.directory
                     .remove(name)

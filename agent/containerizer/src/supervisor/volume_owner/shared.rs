@@ -21,7 +21,6 @@ use super::super::permissions::{
 };
 use super::super::user::ContainerUser;
 use super::{VolumeUse, is_unused, read_record, record_path, walk, write_record};
-use crate::spec::ContainerId;
 
 /// The record of a shared volume. It takes the place of an unshared volume's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +35,6 @@ struct SharedVolumeMembers {
 pub(super) fn add_user(
     work_dir: &Path,
     volume_use: &VolumeUse,
-    container: &ContainerId,
     user: &ContainerUser,
 ) -> io::Result<bool> {
     let volume = &volume_use.volume;
@@ -76,7 +74,7 @@ pub(super) fn add_user(
         })?;
     }
     if before.as_ref() != Some(&members) {
-        write_record(&path, &members, container)?;
+        write_record(&path, &members)?;
     }
     Ok(true)
 }

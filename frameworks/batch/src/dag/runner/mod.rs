@@ -26,6 +26,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use allotment_files::internal::{FileMode, replace_unsynced};
 use allotment_proto::internal::allot::JobView;
 use anyhow::Context as _;
 use futures_util::future::LocalBoxFuture;
@@ -341,9 +342,12 @@ impl DagRunner<'_> {
                 "{name} lists the completed nodes; run the DAG again to finish the rest"
             ));
         }
-        let draft = format!("{name}.tmp");
-        std::fs::write(&draft, rescue::text(&file, &self.manager))?;
-        Ok(std::fs::rename(draft, name)?)
+        let text = rescue::text(&file, &self.manager);
+        Ok(replace_unsynced(
+            name.as_ref(),
+            text.as_bytes(),
+            FileMode::Umask,
+        )?)
     }
 
     async fn execute(&mut self, actions: Vec<DagAction>) -> anyhow::Result<()> {

@@ -7,6 +7,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use allotment_files::internal::{FileMode, replace_unsynced};
 use anyhow::Context as _;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -115,8 +116,7 @@ impl DagReports {
                 rescue::text(&self.file.to_string_lossy(), manager),
             );
             path.parent().map(std::fs::create_dir_all).transpose()?;
-            std::fs::write(with_suffix(&path, ".tmp"), text)?;
-            std::fs::rename(with_suffix(&path, ".tmp"), path)?;
+            replace_unsynced(&path, text.as_bytes(), FileMode::Umask)?;
         }
         Ok(())
     }
@@ -231,9 +231,11 @@ impl DagReports {
         };
         let next = (!is_last).then_some(STATUS_INTERVAL);
         let text = status_file::text(&self.file, manager, active, next);
-        let draft = format!("{file}.tmp");
-        std::fs::write(&draft, text)?;
-        Ok(std::fs::rename(draft, file)?)
+        Ok(replace_unsynced(
+            file.as_ref(),
+            text.as_bytes(),
+            FileMode::Umask,
+        )?)
     }
 
     /// Writes the last line of the log and the metrics file of the whole run.
