@@ -11,6 +11,7 @@
 //! - [`port`]: ports on which a server can restart. [`browser`]: Chromium, for the web UI.
 
 pub mod browser;
+#[cfg_attr(clippy, deprecated = "only for released programs")]
 mod compat;
 pub mod faults;
 pub mod hosts;

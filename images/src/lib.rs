@@ -23,6 +23,7 @@
 pub mod apptainer;
 pub mod capabilities;
 mod clock;
+#[cfg_attr(clippy, deprecated = "only for released programs")]
 mod compat;
 pub mod compression;
 pub mod errors;

@@ -24,8 +24,6 @@ mod gateway;
 pub mod job;
 pub mod link;
 pub mod map;
-#[cfg(test)]
-mod released_tests;
 mod replacement;
 pub mod runtimes;
 pub mod s3;

@@ -10,6 +10,7 @@
 //! name, so another process can take over. Several processes may run: one leads, and the others
 //! forward their requests to it.
 
+#[cfg_attr(clippy, deprecated = "only for released programs")]
 mod compat;
 pub mod compose;
 pub mod config;

@@ -7,6 +7,7 @@
 //! - [`SparkConfig`], [`start`], [`Running`]: the process around it. It stores nothing on disk: its
 //!   state is in the masters' store, and one of several processes with the same name is the leader.
 
+#[cfg_attr(clippy, deprecated = "only for released programs")]
 mod compat;
 pub mod core;
 

@@ -36,8 +36,6 @@ pub mod internal {
 
 #[cfg_attr(clippy, deprecated = "only for released programs; use `internal`")]
 mod compat;
-#[cfg(test)]
-mod compat_tests;
 pub mod explain;
 pub mod path;
 pub mod route;

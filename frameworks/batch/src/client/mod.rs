@@ -106,7 +106,7 @@ pub type StatusToError = fn(&str, &tonic::Status) -> anyhow::Error;
 /// A client of the batch framework, with the framework's URL.
 #[derive(Debug)]
 pub struct BatchConnection {
-    #[cfg_attr(clippy, deprecated = "only for released programs; use `queue()`")]
+    /// For released programs. The product uses [`QueueCalls::queue`].
     pub client: BatchGrpcClient,
     channel: InterceptedService<Channel, UserHeaderInterceptor>,
     pub(crate) url: String,
@@ -116,7 +116,6 @@ pub struct BatchConnection {
 
 impl BatchConnection {
     /// A client on a channel to `url`, for the user that runs this process.
-    #[cfg_attr(clippy, expect(deprecated, reason = "the released field"))]
     pub fn new(channel: Channel, url: String, status_to_error: StatusToError) -> Self {
         let user = BinaryMetadataValue::from_bytes(user().as_bytes());
         let channel = InterceptedService::new(channel, UserHeaderInterceptor(user));

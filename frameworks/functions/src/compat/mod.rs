@@ -7,3 +7,5 @@ mod twin;
 mod core;
 mod definition;
 pub(crate) mod paths;
+#[cfg(test)]
+mod tests;

@@ -7,3 +7,5 @@ pub(crate) mod paths;
 mod publisher;
 mod route;
 mod table;
+#[cfg(test)]
+mod tests;

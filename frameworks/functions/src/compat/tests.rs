@@ -1,7 +1,5 @@
 //! The released types, as a program that was written for 0.3.0 uses them.
 
-#![allow(deprecated, reason = "these are the released items")]
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
