@@ -95,25 +95,26 @@ pub(crate) fn transcode<B: prost::Message + Default>(message: &impl prost::Messa
 
 /// Declares a released struct or enum, and converts it to and from its twin, field by field.
 ///
-/// The fields of a tuple variant need names here: `Start(launch: Launch)`.
+/// The fields of a tuple variant need names here: `Start(launch: Launch)`. A struct may be followed
+/// by `+ { field: value }`, with the fields that only its twin has.
 macro_rules! twin {
     ($(#[$meta:meta])* pub struct $name:ident = $twin:ty {
         $($(#[$field_meta:meta])* pub $field:ident: $type:ty),* $(,)?
-    }) => {
+    } $(+ { $($added:ident: $value:expr),* $(,)? })?) => {
         $(#[$meta])* pub struct $name { $($(#[$field_meta])* pub $field: $type),* }
-        twin!(@struct $name => $twin { $($field)* });
-        twin!(@struct $twin => $name { $($field)* });
+        twin!(@struct $name => $twin { $($field)* } { $($($added: $value),*)? });
+        twin!(@struct $twin => $name { $($field)* } {});
     };
     ($(#[$meta:meta])* pub enum $name:ident = $twin:ty { $($variants:tt)* }) => {
         twin!(@declare $(#[$meta])* $name { $($variants)* });
         twin!(@enum $name => $twin { $($variants)* });
         twin!(@enum $twin => $name { $($variants)* });
     };
-    (@struct $from:ty => $to:ty { $($field:ident)* }) => {
+    (@struct $from:ty => $to:ty { $($field:ident)* } { $($added:ident: $value:expr),* }) => {
         impl crate::compat::twin::Convert<$to, crate::compat::twin::Twin> for $from {
             fn convert(self) -> $to {
                 type To = $to;
-                To { $($field: crate::compat::twin::convert(self.$field)),* }
+                To { $($field: crate::compat::twin::convert(self.$field),)* $($added: $value),* }
             }
         }
     };

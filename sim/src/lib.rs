@@ -21,6 +21,8 @@ mod actors;
 mod checks;
 mod clock;
 mod cluster_setup;
+#[cfg_attr(clippy, deprecated = "only for released programs")]
+mod compat;
 #[cfg(test)]
 mod contention;
 mod describe;

@@ -48,3 +48,8 @@ impl Proxy {
         self.0.log_reader(transcode(&query))
     }
 }
+
+/// The released type has this impl. The product's proxy closes the ports when the field is dropped.
+impl Drop for Proxy {
+    fn drop(&mut self) {}
+}

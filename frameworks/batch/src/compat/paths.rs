@@ -52,6 +52,8 @@ pub mod command_job {
 }
 
 pub mod core {
+    #[doc(hidden)]
+    pub use self::{output_transfer as outcome, spool as kept};
     pub use crate::compat::queue::{QueueCore, QueueEffects, QueueInput};
     #[doc(hidden)]
     pub use crate::compat::queue::{
@@ -72,7 +74,6 @@ pub mod core {
         OutputTransfer as Transfer, OutputTransferError as TransferProblem,
         QueueCounters as Counts, QueueEffect as Effect, QueueRejection as Refusal,
         QueueReply as Answer, QueueSettings as Settings, QueueTicket as Ticket,
-        output_transfer as outcome, spool as kept,
     };
     pub mod accounts {
         pub use crate::internal::core::accounts::{SetAccountError, StoredAccount};
@@ -275,6 +276,8 @@ pub mod store {
 }
 
 pub mod submit {
+    #[doc(hidden)]
+    pub use self::submit_host as world;
     pub use crate::compat::functions::{expand, expand_as};
     pub use crate::compat::jobs::Submission;
     pub use crate::internal::submit::{
@@ -284,7 +287,7 @@ pub mod submit {
     #[doc(hidden)]
     pub use crate::internal::submit::{
         LocalSubmitEnvironment as Machine, SubmissionForm as Form, SubmitEnvironment as World,
-        SubmitFileError as SubmitError, submit_host as world,
+        SubmitFileError as SubmitError,
     };
     pub mod arith {
         #[doc(hidden)]
