@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Tests the rolling upgrade of docs/upgrades.md from the last release, in two parts:
 #
-#   --components   restarts one process at a time, under old and new leaders (upgrade-cluster.sh)
+#   --components   restarts one process at a time, under old and new leaders (upgrade-cluster.sh), and
+#                  uses the options of jobs, routes and workers across versions (upgrade-options.sh)
 #   --machines     upgrades the package on three machines with work in every framework, and restores
 #                  their backup on three others (systemd-upgrade.sh)
 #
@@ -95,11 +96,13 @@ install -m 755 "$new" "$work/new/allot"
 echo "from $("$old" --version) to $("$new" --version)"
 status=0
 if [ "$part" != machines ]; then
-    env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME="$work/root" \
-        unshare --net --pid --mount-proc --kill-child bash packaging/upgrade-cluster.sh "$work" &
-    cluster=$!
-    wait "$cluster" || status=$?
-    cluster=''
+    for checks in upgrade-cluster.sh upgrade-options.sh; do
+        env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME="$work/root" \
+            unshare --net --pid --mount-proc --kill-child bash "packaging/$checks" "$work" &
+        cluster=$!
+        wait "$cluster" || status=$?
+        cluster=''
+    done
 fi
 if [ "$part" != components ]; then
     # The old package gets the units and maintainer scripts of its own release.
