@@ -6,7 +6,7 @@ use std::path::Path;
 
 use allotment_client::disk::repair_credentials;
 use allotment_files::internal::{
-    Verdict, read_spare, repair_from_spare, upgrade_master_spare, write_spare,
+    Verdict, read_spare, repair_from_spare, replaced_path, upgrade_master_spare, write_spare,
 };
 use tracing::warn;
 
@@ -39,6 +39,15 @@ pub(super) fn repair(directory: &Path) -> Vec<&'static str> {
         super::access::cert_renewal::ADMIN_FILE,
     ] {
         record(name, repair_credentials(&directory.join(name)));
+    }
+    for path in repaired.iter().map(|name| directory.join(name)) {
+        let kept = replaced_path(&path);
+        if kept.exists() {
+            let (kept, path) = (kept.display(), path.display());
+            warn!(
+                "if you had replaced {path} on purpose, run `cp {kept} {path}` (without -p), and restart"
+            );
+        }
     }
     repaired
 }

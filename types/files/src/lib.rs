@@ -16,5 +16,7 @@ pub mod internal {
     };
     pub use crate::spare::format::{read_spare, write_spare};
     pub use crate::spare::v0_3::upgrade_master_spare;
-    pub use crate::spare::{SpareError, Verdict, repair_from_spare, replace_with_spare};
+    pub use crate::spare::{
+        SpareError, Verdict, repair_from_spare, replace_with_spare, replaced_path,
+    };
 }

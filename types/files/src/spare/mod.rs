@@ -10,6 +10,9 @@
 //! | [`Verdict::Plausible`] | restored | accepted |
 //! | [`Verdict::Authentic`] | accepted | accepted |
 //!
+//! An operator can also put a file there with its old time. Plausible contents are therefore kept in
+//! `NAME.replaced` before they are restored.
+//!
 //! `format` encodes a spare, and `v0_3` translates those of release 0.3.0.
 
 pub(crate) mod format;
@@ -93,37 +96,53 @@ pub fn repair_from_spare(
     let found = match read_with_time(path) {
         Ok(found) => Some(found),
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            return remove(&spare_path).map(|()| false).map_err(failed);
+            let removed = remove(&replaced_path(path)).and_then(|()| remove(&spare_path));
+            return removed.map(|()| false).map_err(failed);
         }
         Err(error) if is_damage(&error) => None,
         Err(error) => return Err(failed(error)),
     };
-    match (found, spare) {
-        (Some(found), Some(spare)) if found == spare => Ok(false),
-        (Some(found), spare) if is_intended(&found, spare.as_ref(), verify) => {
-            found.write(&spare_path).map(|()| false).map_err(failed)
+    if let Some(found) = found {
+        if spare.as_ref() == Some(&found) {
+            return Ok(false);
         }
-        (_, Some(spare)) => (write_both(path, &spare.contents).map(|()| true)).map_err(failed),
-        (_, None) => Err(SpareError::NoIntactCopy {
-            path: path.to_owned(),
-        }),
+        let verdict = match spare.as_ref().map(|it| &*it.contents) {
+            Some(contents) if contents == found.contents => Verdict::Authentic,
+            contents => verify(&found.contents, contents),
+        };
+        match verdict {
+            Verdict::Invalid => {}
+            Verdict::Plausible if spare.as_ref().is_some_and(|it| it.has_time_of(&found)) => {
+                keep_replaced(path, &found.contents).map_err(failed)?;
+            }
+            Verdict::Plausible | Verdict::Authentic => {
+                return found.write(&spare_path).map(|()| false).map_err(failed);
+            }
+        }
     }
+    let Some(spare) = spare else {
+        let path = path.to_owned();
+        return Err(SpareError::NoIntactCopy { path });
+    };
+    (write_both(path, &spare.contents).map(|()| true)).map_err(failed)
 }
 
-fn is_intended(
-    found: &SpareCopy,
-    spare: Option<&SpareCopy>,
-    verify: impl FnOnce(&[u8], Option<&[u8]>) -> Verdict,
-) -> bool {
-    let Some(spare) = spare else {
-        return verify(&found.contents, None) != Verdict::Invalid;
-    };
-    found.contents == spare.contents
-        || match verify(&found.contents, Some(&spare.contents)) {
-            Verdict::Invalid => false,
-            Verdict::Plausible => !found.times.iter().any(|it| spare.times.contains(it)),
-            Verdict::Authentic => true,
-        }
+/// The file with the last plausible contents that a repair has replaced.
+pub fn replaced_path(path: &Path) -> PathBuf {
+    path.with_added_extension("replaced")
+}
+
+fn keep_replaced(path: &Path, contents: &[u8]) -> io::Result<()> {
+    Draft::containing(&replaced_path(path), contents, FileMode::Private)?
+        .commit()
+        .map(drop)
+}
+
+impl SpareCopy {
+    /// Whether no program has written the file since this spare was made.
+    fn has_time_of(&self, file: &Self) -> bool {
+        file.times.iter().any(|it| self.times.contains(it))
+    }
 }
 
 /// The spare is written first, with the times of both the old and the new file. A crash therefore

@@ -49,6 +49,11 @@ pub fn upgrade_master_spare(directory: &Path, masters: &Path) -> io::Result<()> 
     };
     for name in MASTER_FILES {
         let path = directory.join(name);
+        // During a rollback, 0.3.0 copies the file as it finds it, even if it is damaged.
+        let earlier = SpareCopy::read(&spare_path(&path));
+        if earlier.is_some_and(|it| read_with_time(&path).is_ok_and(|file| it.has_time_of(&file))) {
+            continue;
+        }
         match fields["files"][name].as_str() {
             Some(text) => spare_of(&path, text, &written_at).write(&spare_path(&path))?,
             None => remove(&spare_path(&path))?,

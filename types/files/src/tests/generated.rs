@@ -91,7 +91,9 @@ fn check_reader(directory: &Path, ledger: &Ledger, case: &str) -> Vec<DirectoryI
         damage(&path, "other");
         assert!(repair(&path).unwrap(), "{case}");
         assert_eq!(fs::read(&path).ok(), value, "{case}");
-        assert_eq!(names_in(directory), [FILE, SPARE], "{case}");
+        let mut names = names_in(directory);
+        names.retain(|name| *name != format!("{FILE}.replaced"));
+        assert_eq!(names, [FILE, SPARE], "{case}");
     } else {
         assert!(!directory.join(SPARE).exists(), "{case}");
     }

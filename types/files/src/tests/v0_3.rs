@@ -112,3 +112,34 @@ fn a_spare_from_before_a_rollback_is_not_used_after_the_next_upgrade() {
         }
     }
 }
+
+#[test]
+fn damage_that_the_old_release_accepted_during_a_rollback_is_repaired_afterwards() {
+    let directory = tempfile::tempdir().unwrap();
+    let secret = directory.path().join("secret");
+    put(&secret, "the-intact-secret\n", at(100));
+    assert!(!repair(&secret).unwrap());
+    // This changes the secret but not its time, and copies it to `spare.json`.
+    run_old_master(directory.path());
+    upgrade(directory.path());
+    assert!(repair(&secret).unwrap());
+    assert_eq!(fs::read_to_string(&secret).unwrap(), "the-intact-secret\n");
+}
+
+#[test]
+fn a_good_copy_that_is_put_back_with_its_time_is_not_lost() {
+    let directory = tempfile::tempdir().unwrap();
+    let (secret, kept) = (
+        run_old_master(directory.path()),
+        directory.path().join("secret.replaced"),
+    );
+    upgrade(directory.path());
+    put(&secret, "the-operator's\n", at(100));
+    assert!(repair(&secret).unwrap());
+    assert_eq!(fs::read_to_string(&kept).unwrap(), "the-operator's\n");
+
+    put(&secret, fs::read(&kept).unwrap(), at(300));
+    assert!(!repair(&secret).unwrap());
+    fs::remove_file(&secret).unwrap();
+    assert!(!repair(&secret).unwrap() && !kept.exists());
+}
