@@ -127,7 +127,7 @@ class GeneratedClient(unittest.TestCase):
         channel = self.enterContext(connect(SERVERS["batch"]))
         queue = batch_grpc.BatchStub(channel)
 
-        def submit(seconds, count, **options):
+        def submit(seconds, count, changes=None, **options):
             template = {
                 "executable": "/bin/sleep",
                 "arguments": {"items": [seconds]},
@@ -137,7 +137,8 @@ class GeneratedClient(unittest.TestCase):
                 "file_transfer": batch.FILE_TRANSFER_YES,
                 "options": options,
             }
-            cluster = {"owner": "ann", "batch_name": "", "template": template, "procs": [{"count": count}]}
+            procs = [{"count": count, "changes": changes}]
+            cluster = {"owner": "ann", "batch_name": "", "template": template, "procs": procs}
             request = batch.SubmitJobsRequest(clusters=[cluster])
             return queue.SubmitJobs(request, timeout=TIMEOUT).clusters[0].cluster
 
@@ -156,6 +157,23 @@ class GeneratedClient(unittest.TestCase):
         (summary,) = [cluster for page in pages for cluster in page.clusters]
         self.assertEqual((summary.array, summary.throttle), ("2-6:2", 1))
         self.assertEqual([row.cause for row in summary.rows], [summaries.WAIT_CAUSE_DEPENDENCY])
+
+        # Whatever would have no effect, or would never run, is rejected.
+        def edit(changes):
+            queue.EditJobs(batch.EditJobsRequest(selection={"clusters": [array]}, changes=changes), timeout=TIMEOUT)
+
+        for name, changes in [
+            ("ArrayIndices", {"options": {"array_indices": "5"}}),
+            ("ArrayThrottle", {"options": {"array_throttle": 0}}),
+            ("ArrayThrottle", {"policies": {"items": [{"name": "arraythrottle", "value": "1"}]}}),
+            ("Dependencies", {"options": {"dependencies": f"afterok:{blocker}"}}),
+            ("Dependencies", {"policies": {"items": [{"name": "Dependencies", "value": '"singleton"'}]}}),
+            ("SlurmMail", {"options": {"mail": {"types": ["END"], "to": "ann"}}}),
+        ]:
+            self.assertRaisesRegex(grpc.RpcError, name, edit, changes)
+            self.assertRaisesRegex(grpc.RpcError, name, submit, "0", 1, changes)
+        self.assertRaisesRegex(grpc.RpcError, "SlurmMail", submit, "0", 1, mail={"types": ["BOGUS"], "to": "ann"})
+        edit({"options": {"array_throttle": 2, "time_limit_seconds": 600}})
 
         queue.RemoveJobs(batch.JobActionRequest(selection={"clusters": [blocker]}), timeout=TIMEOUT)
         self.assertEqual(wait(array), 0)

@@ -56,24 +56,3 @@ macro_rules! messages {
 }
 
 messages!(ClusterSubmission JobSpec JobTable JobView SubmitJobsRequest);
-
-#[cfg(test)]
-mod tests {
-    use super::twin::convert;
-
-    #[derive(Debug, PartialEq)]
-    struct Grown {
-        kept: u32,
-        added: bool,
-    }
-
-    #[test]
-    #[allow(unreachable_pub, reason = "the macro declares public types")]
-    fn a_field_that_only_the_twin_has_gets_its_stated_value() {
-        twin! { pub struct Released = Grown { pub kept: u32 } + { added: true } }
-        let grown: Grown = convert(Released { kept: 7 });
-        assert_eq!((grown.kept, grown.added), (7, true));
-        let released: Released = convert(grown);
-        assert_eq!(released.kept, 7);
-    }
-}

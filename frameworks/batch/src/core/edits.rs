@@ -3,7 +3,7 @@
 use allotment_proto::internal::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
 use prost::Message as _;
 
-use super::error::InvalidQueueRequest;
+use super::error::{InvalidQueueRequest, JobSpecError};
 use super::event_log::JobLogEvent;
 use super::job::{BatchJobState, JobKey};
 use super::plugins::scheme;
@@ -127,6 +127,9 @@ pub(super) fn validate_changes(changes: JobSpec) -> Result<JobSpec, InvalidQueue
     };
     if uneditable != JobSpec::default() || changes == JobSpec::default() {
         return Err(InvalidQueueRequest::NotEditable);
+    }
+    if let Some(name) = crate::internal::job_options::misplaced(&changes, &JobSpec::default()) {
+        return Err(JobSpecError::InvalidOption { name }.into());
     }
     let base = JobSpec {
         initial_dir: Some("/".to_owned()),

@@ -279,6 +279,9 @@ pub(super) fn check_cluster(cluster: &ClusterSubmission) -> Result<(), JobSpecEr
         .filter_map(|proc_range| proc_range.changes.as_ref());
     let patterns = cluster.tables.iter().flat_map(|table| &table.patterns);
     changes.chain(patterns).try_for_each(|changes| {
+        if let Some(name) = job_options::misplaced(changes, template) {
+            return Err(JobSpecError::InvalidOption { name });
+        }
         check_spec(changes)?;
         check_length(changes, &cluster.template)
     })
@@ -438,8 +441,14 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), JobSpecError> {
     }
     check_nodes(spec)?;
     // The edge has converted every well-formed option that came as a policy.
-    let mut names = OPTION_ATTRIBUTES.iter().map(|option| option.name);
-    if let Some(name) = names.find(|name| job_options::policy_text(spec, name).is_some()) {
+    for policy in spec.policies.iter().flat_map(|list| &list.items) {
+        let mut names = OPTION_ATTRIBUTES.iter().map(|option| option.name);
+        if let Some(name) = names.find(|name| name.eq_ignore_ascii_case(&policy.name)) {
+            return Err(JobSpecError::InvalidOption { name });
+        }
+    }
+    if job_options::of(spec).array_throttle == Some(0) {
+        let name = job_options::ARRAY_THROTTLE;
         return Err(JobSpecError::InvalidOption { name });
     }
     let is_destination = |to: &str| to.starts_with('/') || plugins::scheme(to).is_some();

@@ -91,7 +91,10 @@ impl QueueServer {
                 "only an operator can raise the time limit of a running job; ask one, or give at most {shortest} seconds"
             )));
         }
-        if let Some(list) = &mut changes.attributes {
+        for list in [&mut changes.attributes, &mut changes.policies]
+            .into_iter()
+            .flatten()
+        {
             list.items
                 .retain(|it| !it.name.eq_ignore_ascii_case(TIME_LIMIT));
         }

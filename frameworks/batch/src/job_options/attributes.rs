@@ -41,6 +41,11 @@ pub(crate) struct OptionAttribute {
 }
 
 impl OptionAttribute {
+    /// Whether one job can have another value than its cluster's template.
+    pub(crate) fn is_per_job(&self) -> bool {
+        [ARRAY_THROTTLE, CONTAINER_WORKDIR, SLURM_JOB, TIME_LIMIT].contains(&self.name)
+    }
+
     /// Its value, if the option is set.
     pub(crate) fn literal(&self, options: &JobOptions) -> Option<String> {
         (self.get)(options).map(|value| value.to_string())

@@ -80,7 +80,8 @@ impl MailRequest {
     /// The request in a job's description, if it is valid.
     pub(crate) fn of(spec: &JobSpec) -> Option<Self> {
         let mail = super::of(spec).mail.as_ref()?;
-        are_recipients(&mail.to).then(|| mail.clone().into())
+        let is_known = |name: &String| ALL.contains(&&**name) || OTHERS.contains(&&**name);
+        (are_recipients(&mail.to) && mail.types.iter().all(is_known)).then(|| mail.clone().into())
     }
 
     pub(crate) fn has(&self, name: &str) -> bool {

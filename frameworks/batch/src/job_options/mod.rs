@@ -104,3 +104,13 @@ pub fn set_policy(spec: &mut JobSpec, name: &str, value: impl Into<serde_json::V
         value: value.into().to_string(),
     });
 }
+
+/// The first option in `changes` that only a template can set, unless it repeats the template's.
+pub(crate) fn misplaced(changes: &JobSpec, template: &JobSpec) -> Option<&'static str> {
+    let options = changes.options.as_ref()?;
+    let differs = |option: &&OptionAttribute| {
+        (option.literal(options)).is_some_and(|it| Some(it) != option.literal(of(template)))
+    };
+    let mut of_cluster = OPTION_ATTRIBUTES.iter().filter(|it| !it.is_per_job());
+    of_cluster.find(differs).map(|option| option.name)
+}
