@@ -204,7 +204,18 @@ impl ComponentProcess {
     #[track_caller]
     pub(crate) fn terminate(mut self) -> i32 {
         self.signal("TERM");
-        self.wait()
+        let code = self.wait();
+        if code != 0 {
+            #[expect(clippy::print_stderr, reason = "it is shown only if the test fails")]
+            {
+                eprintln!(
+                    "process {} exited with {code}\n{}",
+                    self.pid(),
+                    self.stderr()
+                );
+            }
+        }
+        code
     }
 
     pub(crate) fn signal(&self, name: &str) {

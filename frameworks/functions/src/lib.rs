@@ -18,6 +18,10 @@ mod bytecode;
 mod cluster_tests;
 #[cfg_attr(clippy, deprecated = "only for released programs; use `internal`")]
 mod compat;
+// Inside `compat`, the tests themselves would be deprecated.
+#[cfg(test)]
+#[path = "compat/tests.rs"]
+mod compat_tests;
 mod edge;
 pub mod executor;
 mod gateway;

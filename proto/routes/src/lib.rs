@@ -36,6 +36,10 @@ pub mod internal {
 
 #[cfg_attr(clippy, deprecated = "only for released programs; use `internal`")]
 mod compat;
+// Inside `compat`, the tests themselves would be deprecated.
+#[cfg(test)]
+#[path = "compat/tests.rs"]
+mod compat_tests;
 pub mod explain;
 pub mod path;
 pub mod route;

@@ -2,6 +2,10 @@
 
 #![allow(deprecated, reason = "these are tests of the released API")]
 
+#[path = "../../shared/twin.rs"]
+#[macro_use]
+pub(crate) mod twin;
+
 use allotment_proto::allot::{
     AgentMessage, MasterMessage, NetworkInterest, NetworkUpdate, master_message,
 };
@@ -60,4 +64,18 @@ fn a_compressed_update_has_the_same_bytes_as_in_0_3_0() {
         received.message,
         Some(master_message::Message::Network(update))
     );
+}
+
+#[test]
+#[allow(unreachable_pub, reason = "the macro declares public types")]
+fn a_field_that_only_the_twin_has_gets_its_stated_value() {
+    struct Grown {
+        kept: u32,
+        added: bool,
+    }
+    twin! { pub struct Released = Grown { pub kept: u32 } + { added: true } }
+    let grown: Grown = twin::convert(Released { kept: 7 });
+    assert_eq!((grown.kept, grown.added), (7, true));
+    let released: Released = twin::convert(grown);
+    assert_eq!(released.kept, 7);
 }

@@ -12,7 +12,7 @@ use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, json};
 
 use super::recorded::{ADMIN, Recorded, columns, isolate_mounts};
-use crate::common::{curl, eventually, finish, require_root};
+use crate::common::{curl, eventually, finish, free_port, require_root};
 
 const RELEASE: &str = "9139f939";
 /// Releasing this job lets the waiting ones start.
@@ -146,8 +146,28 @@ fn the_waiting_jobs_of_9139f939_follow_their_options() {
 #[ignore = "needs root"]
 fn the_node_range_of_9139f939_takes_a_second_agent() {
     require_root();
-    let mut cluster = Recorded::with_agent(RELEASE);
-    start_gpu_agent(&mut cluster);
+    let mut cluster = Recorded::start(RELEASE, &[]);
+    // The nodes of a job listen on ports of their agents, and the recorded agents have the same ones.
+    for name in ["first", "second"] {
+        let token = cluster.by(ADMIN, &["token", "add", "agent"]).ok();
+        let port = free_port();
+        let resources = format!("--resources=cpus:4;mem:2048;disk:4096;ports:[{port}-{port}]");
+        let own = [
+            "--join",
+            token.trim(),
+            "--hostname",
+            name,
+            "--work-dir",
+            name,
+        ];
+        let plain = [
+            "--isolation=none",
+            "--no-switch-user",
+            "--tasks-end-with-agent",
+        ];
+        cluster.component(&[&["agent", "--port=0", &resources][..], &own, &plain].concat());
+        cluster.wait_for_text(&["node", "show", name], "registered");
+    }
     start_queue(&mut cluster);
     cluster
         .by(ADMIN, &["job", "rm", "8", "10", "12", "15"])

@@ -7,5 +7,3 @@ mod twin;
 mod core;
 mod definition;
 pub(crate) mod paths;
-#[cfg(test)]
-mod tests;

@@ -1,5 +1,7 @@
 //! The released types, as a program that was written for 0.3.0 uses them.
 
+#![allow(deprecated, reason = "these are tests of the released API")]
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -7,5 +7,3 @@ pub(crate) mod paths;
 mod publisher;
 mod route;
 mod table;
-#[cfg(test)]
-mod tests;

@@ -1,5 +1,7 @@
 //! The released API, as a program written for 0.3.0 uses it.
 
+#![allow(deprecated, reason = "these are tests of the released API")]
+
 use std::time::Duration;
 
 use prost::Message as _;
