@@ -174,9 +174,11 @@ pub(crate) async fn serve<C: fmt::Debug, E: Into<anyhow::Error>>(
         anyhow::Ok(component.wait_for_exit().await)
     };
     let end = tokio::select! {
-        exit_error = serving => ComponentExit::Died(exit_error?),
+        // An agent in a Slurm job also stops by itself on SIGTERM, which is not a failure.
+        biased;
         () = &mut ended => ComponentExit::Leaves,
         () = &mut removed => ComponentExit::IsRemoved,
+        exit_error = serving => ComponentExit::Died(exit_error?),
     };
     match end {
         ComponentExit::Died(error) if is_removal(&error) => output::note(&error.to_string()),
