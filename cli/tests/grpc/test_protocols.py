@@ -19,7 +19,7 @@ from google.protobuf import descriptor_pb2
 ROOT = Path(__file__).resolve().parents[3]
 SERVERS = json.loads(os.environ["ALLOT_TEST_SERVERS"])
 TIMEOUT = 60
-# These files derive messages by hand. They are stored, or passed within one machine or one version.
+# These files derive messages by hand. They are stored, passed within one machine, or sent as opaque bytes.
 NOT_ON_THE_WIRE = (
     "agent/containerizer/src/",
     "agent/network/src/group_firewall.rs",
