@@ -42,6 +42,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "allot/v1/provisioning.proto",
         "allot/v1/volumes.proto",
         "allot/v2/plan.proto",
+        "allot/v2/task_options.proto",
     ];
     for file in files {
         println!("cargo::rerun-if-changed=proto/{file}");

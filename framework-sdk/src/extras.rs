@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use allotment_proto::plan::{PlanVersion, RoleDemand};
+pub use allotment_proto::task_options::{StdinPipe, TaskOptions};
 use allotment_proto::{allot, mesos, scheduler};
 use allotment_types::{ExecutorId, ResourceName, TaskId};
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,10 @@ pub struct TaskExtras {
     /// Its agent kills it after this long, and it fails: Mesos' `max_completion_time`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_limit: Option<std::time::Duration>,
+    /// Allotment's own options. They do not apply to [`crate::Command::InExecutor`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::encoding::optional_message")]
+    pub options: Option<TaskOptions>,
 }
 
 /// Additional options for one executor.
@@ -186,6 +191,9 @@ impl Extras {
             if let Some(command) = &mut task.command {
                 command.wrapper.clone_from(&extras.wrapper);
                 command.host_user.clone_from(&extras.host_user);
+            }
+            if let Some(options) = extras.options.as_ref().filter(|_| task.data.is_none()) {
+                options.attach(task);
             }
             for (name, &value) in &extras.limits {
                 let limit = mesos::value::Scalar { value };

@@ -1,31 +1,28 @@
 //! The task labels and reserved names of `allot/v1/group_control.proto`.
 //!
 //! Agents with the feature [`crate::features::GROUP_CONTROL`] read these labels on tasks that have
-//! a lifecycle.
+//! a lifecycle. The first six are another way to set [`crate::task_options::TaskOptions`].
 
 use crate::allot::Firewall;
 use crate::allot::firewall::{Group, Rule};
 use crate::mesos::TaskInfo;
 
-/// With `open`, standard input is a pipe that attached clients write to. With `once`, the pipe is
-/// closed when the first client has finished. A task with a terminal ignores the label.
+/// The option `stdin`: `open` or `once`.
 pub const STDIN: &str = "allot.stdin";
 
-/// The `oom_score_adj` of the task's processes. A negative value needs a memory limit that equals
-/// the request.
+/// The option `oom_score_adj`.
 pub const OOM_SCORE_ADJ: &str = "allot.oom-score-adj";
 
-/// The absolute path of a file that every user in the container can write. Its last 4 KiB become
-/// the `message` of the run. A program that cannot be executed then counts as exited with 128.
+/// The option `exit_message_path`.
 pub const EXIT_MESSAGE: &str = "allot.exit-message";
 
-/// With `true`, a failed run that wrote no [`EXIT_MESSAGE`] gets the end of its output instead.
+/// With `true`, the option `exit_message_from_log`.
 pub const EXIT_MESSAGE_FROM_LOG: &str = "allot.exit-message.from-log";
 
-/// With `true`, HTTP probes and hooks follow redirects to the same host.
+/// With `true`, the option `follow_redirects`.
 pub const FOLLOW_REDIRECTS: &str = "allot.probes.follow-redirects";
 
-/// With `true`, the task runs without those capabilities of `cap-add` that the agent does not grant.
+/// With `true`, the option `optional_capabilities`.
 pub const OPTIONAL_CAPABILITIES: &str = "allot.capabilities.optional";
 
 /// With `true`, the task starts no container until a `NextRun` unblocks it.

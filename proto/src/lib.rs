@@ -12,8 +12,8 @@
 //! - [`usage`]: limits and arithmetic of usage reports.
 //! - [`volumes`]: the label for one writer on a shared volume, and references to volumes.
 //! - [`single_user`]: agents that serve one user. [`output_files`]: the names of a task's streams.
-//! - [`groups`]: labels for the tasks of a group.
 //! - [`timed_logs`]: those streams with their times.
+//! - [`task_options`]: a task's options beyond Mesos'. [`groups`]: labels for the tasks of a group.
 //! - [`convert`]: checked conversions between wire resources and [`allotment_types`].
 //!
 //! The messages are documented in this crate's `.proto` files.
@@ -82,6 +82,7 @@ pub mod pools;
 pub mod recordio;
 pub mod session;
 pub mod single_user;
+pub mod task_options;
 pub mod timed_logs;
 pub mod usage;
 pub mod volumes;

@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use prost::{DecodeError, Message, Name};
 
-pub use crate::generated::allot::v2::*;
+pub use crate::generated::allot::v2::{
+    ConfiguredRoles, DemandEntry, DemandShape, PlanReport, PlanWaits, RoleDemand, RunTimeKind,
+    UserStanding, YieldRequest,
+};
 use crate::policy::{DELAY_PREFIX, RunTime, YIELD_KIND};
 use crate::{allot, mesos, scheduler};
 

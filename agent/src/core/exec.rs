@@ -1,7 +1,8 @@
 //! An additional program in the container of a running task, for checks and interactive sessions.
 
 use allotment_proto::convert::resources_to_wire;
-use allotment_proto::{groups, mesos};
+use allotment_proto::mesos;
+use allotment_proto::task_options::StdinPipe;
 use allotment_types::{ExecutorId, FrameworkId, TaskId};
 
 use super::executor::{AgentExecutorKey, AgentExecutorKind, CustomExecutorPhase};
@@ -311,7 +312,7 @@ impl AgentCore {
             task: key.1.clone(),
             container: task.container().clone(),
             is_terminal,
-            has_pipe: groups::label(task.info(), groups::STDIN).is_some(),
+            has_pipe: task.options().stdin() != StdinPipe::None,
         })
     }
 

@@ -16,9 +16,10 @@ use allotment_types::{
 
 use super::check;
 use super::image::{ImageAndNetwork, SANDBOX};
-use super::lifecycle::{LifecycleSpec, apply_lifecycle_labels, first_attempt, lifecycle_of};
+use super::lifecycle::{LifecycleSpec, first_attempt, lifecycle_of};
 use super::logs;
 use super::network::{check_held_ports, join_cluster};
+use super::options;
 use super::shared;
 use super::volumes::{persistent_mounts, resolve_persistent};
 use super::{AgentCoreSettings, Confinement, ContainerId, SandboxId, SandboxOwner};
@@ -434,10 +435,7 @@ fn build_launch(
         shared: None,
         nested: None,
     };
-    if launch.attempt.is_some() {
-        let applied = apply_lifecycle_labels(&mut launch, info);
-        applied.map_err(|problem| invalid(format!(" asks for {problem}")))?;
-    }
+    options::apply(&mut launch, info).map_err(|problem| invalid(format!(" asks for {problem}")))?;
     shared::add_shared_volumes(&mut launch, default_executor, &settings.work_dir)
         .map_err(|problem| invalid(format!(" asks for {problem}")))?;
     Ok(launch)

@@ -20,6 +20,7 @@
 //! - [`disk_pressure`]: when the disk is too full for new tasks.
 //! - [`sandbox`]: container names and sandbox paths.
 //! - [`launch`]: converts a task's description into a container launch or a rejection.
+//! - `options`: the options of a task beyond Mesos' fields.
 //! - [`logs`]: the size limits of a task's output.
 //! - `metering`: usage accounting.
 //! - `oversubscription`: unused CPU offered as revocable, and evictions.
@@ -70,6 +71,7 @@ pub mod master_session;
 mod metering;
 pub mod nested;
 pub mod network;
+mod options;
 mod oversubscription;
 pub mod random;
 pub mod recover;

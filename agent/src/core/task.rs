@@ -34,7 +34,7 @@ use super::random::AgentRandom;
 use super::sandbox::ContainerId;
 use super::{AgentCoreSettings, AgentEffect, ContainerOutcome};
 pub(super) use hosted::{CustomExecutorTask, ExecutorUpdateResult, TaskHost, UPDATE_LEN_MAX};
-pub(super) use supervised::NextRunError;
+pub(super) use supervised::{NextRunError, framework_data};
 use updates::InFlight;
 pub(super) use updates::{network, running_delay};
 use verdict::TaskKillInProgress;

@@ -12,9 +12,10 @@ import sys
 import tempfile
 import unittest
 from pathlib import Path
+from queue import SimpleQueue
 
 import grpc
-from google.protobuf import descriptor_pb2
+from google.protobuf import any_pb2, descriptor_pb2
 
 ROOT = Path(__file__).resolve().parents[3]
 SERVERS = json.loads(os.environ["ALLOT_TEST_SERVERS"])
@@ -175,6 +176,15 @@ class GeneratedClient(unittest.TestCase):
         self.assertRaisesRegex(grpc.RpcError, "SlurmMail", submit, "0", 1, mail={"types": ["BOGUS"], "to": "ann"})
         edit({"options": {"array_throttle": 2, "time_limit_seconds": 600}})
 
+        def limits_of(cluster):
+            request = summaries.SummaryRequest(jobs=[{"id": cluster}], unfinished=True, ended_since=0)
+            pages = summaries_grpc.SummariesStub(channel).Summarize(request, timeout=TIMEOUT)
+            return {(it.throttle, it.time_limit) for page in pages for it in page.clusters}
+
+        self.assertEqual(limits_of(array), {(2, 600)})
+        own = submit("0", 1, {"options": {"time_limit_seconds": 70}}, time_limit_seconds=80)
+        self.assertEqual(limits_of(own), {(0, 70)})
+
         queue.RemoveJobs(batch.JobActionRequest(selection={"clusters": [blocker]}), timeout=TIMEOUT)
         self.assertEqual(wait(array), 0)
         self.assertEqual(wait(submit("999", 1, time_limit_seconds=1)), 1)
@@ -185,6 +195,76 @@ class GeneratedClient(unittest.TestCase):
         self.assertEqual(len(slurm_grpc.SlurmJobsStub(channel).ListSteps(steps, timeout=TIMEOUT).jobs), 1)
         snapshots = projects_grpc.ProjectsStub(channel).List(projects.ProjectCall(owner="ann"), timeout=TIMEOUT)
         self.assertEqual(list(snapshots.snapshots), [])
+
+    def test_its_task_options_reach_the_agent(self):
+        mesos, scheduler, scheduler_grpc, task_options = map(
+            importlib.import_module,
+            [
+                "mesos.v1.mesos_pb2",
+                "mesos.v1.scheduler_pb2",
+                "allot.v1.scheduler_pb2_grpc",
+                "allot.v2.task_options_pb2",
+            ],
+        )
+        calls = SimpleQueue()
+        self.addCleanup(calls.put, None)
+        channel = self.enterContext(connect(SERVERS["master"]))
+        events = scheduler_grpc.SchedulerStub(channel).Connect(iter(calls.get, None), timeout=TIMEOUT)
+        info = {"user": "", "name": "options", "roles": ["*"], "capabilities": [{"type": "MULTI_ROLE"}]}
+        calls.put(scheduler.Call(type="SUBSCRIBE", subscribe={"framework_info": info}))
+        framework = next(events).subscribed.framework_id
+        offers = []
+
+        def send(**call):
+            calls.put(scheduler.Call(framework_id=framework, **call))
+
+        def receive():
+            event = next(events)
+            for offer in event.offers.offers:
+                if any(it.name == "cpus" and it.scalar.value >= 0.2 for it in offer.resources):
+                    offers.append(offer)
+            self.assertNotIn(event.type, (scheduler.Event.ERROR, scheduler.Event.CALL_REJECTED), event)
+            return event
+
+        def run(name, options):
+            """The last status of a task that exits with its `oom_score_adj`."""
+            while not offers:
+                receive()
+            offer = offers.pop()
+            packed = any_pb2.Any()
+            packed.Pack(options)
+            amounts = [("cpus", 0.1), ("mem", 32)]
+            resources = [{"name": key, "type": "SCALAR", "scalar": {"value": value}} for key, value in amounts]
+            task = {
+                "name": name,
+                "task_id": {"value": name},
+                "agent_id": offer.agent_id,
+                "resources": resources,
+                "command": {"value": "exit $(cat /proc/self/oom_score_adj)"},
+                "container": {"type": "MESOS", "lifecycle": {}},
+                "data": packed.SerializeToString(),
+            }
+            executor = {"type": "DEFAULT", "executor_id": {"value": name}, "resources": resources}
+            group = {"executor": {**executor, "framework_id": framework}, "task_group": {"tasks": [task]}}
+            operations = [{"type": "LAUNCH_GROUP", "launch_group": group}]
+            filters = {"refuse_seconds": 0}
+            send(type="ACCEPT", accept={"offer_ids": [offer.id], "operations": operations, "filters": filters})
+            while True:
+                status = receive().update.status
+                if status.uuid:
+                    ids = {"agent_id": status.agent_id, "task_id": status.task_id, "uuid": status.uuid}
+                    send(type="ACKNOWLEDGE", acknowledge=ids)
+                is_over = status.state not in (mesos.TASK_STAGING, mesos.TASK_STARTING, mesos.TASK_RUNNING)
+                if status.task_id.value == name and is_over:
+                    return status
+
+        status = run("known", task_options.TaskOptions(oom_score_adj=123))
+        self.assertEqual(status.exit.code, 123, status)
+        field_1000 = b"\xc0\x3e\x01"
+        status = run("newer", task_options.TaskOptions.FromString(field_1000))
+        self.assertEqual(status.state, mesos.TASK_ERROR, status)
+        self.assertIn("upgrade the agent", status.message)
+        send(type="TEARDOWN")
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{Command, Task, Uri};
 use crate::demand::{RunTime, Shape, TaskPolicy, Waiting};
-use crate::extras::{Extras, TaskExtras};
+use crate::extras::{Extras, TaskExtras, TaskOptions};
 
 /// A task, with its limits, host account and scheduling policy.
 ///
@@ -158,6 +158,12 @@ impl TaskBuilder {
     /// Runs the agent's `allot` in front of the command; see [`TaskExtras::wrapper`].
     pub fn wrapper(mut self, arguments: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.extras.wrapper = arguments.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Sets Allotment's own options; see [`TaskExtras::options`].
+    pub fn options(mut self, options: TaskOptions) -> Self {
+        self.extras.options = Some(options);
         self
     }
 

@@ -2,6 +2,7 @@
 
 pub mod features;
 pub mod platform;
+pub mod task_labels;
 
 /// The current version of every message and service of `allot.v1`. Those that have not changed
 /// since their release are the types of [`crate::allot`].

@@ -1,7 +1,7 @@
 //! Groups whose tasks have a `Lifecycle`: which task starts, restarts or stops next.
 //!
 //! - `spec`: the validated settings. `probes`: their schedule and thresholds.
-//! - `attempt`: a lifecycle's changes to a launch. `labels`: those of the task's labels.
+//! - `attempt`: a lifecycle's changes to a launch. `join`: seeing another task's processes.
 //! - The state of one task is in `task::supervised`.
 //!
 //! A group has no state of its own. Whenever one of its tasks changes,
@@ -13,7 +13,7 @@
 
 mod attempt;
 mod error;
-mod labels;
+mod join;
 mod probes;
 mod spec;
 
@@ -22,7 +22,6 @@ use allotment_proto::allot::lifecycle::Stage;
 use allotment_types::{Resources, Timestamp};
 
 pub(super) use attempt::first_attempt;
-pub(super) use labels::apply_lifecycle_labels;
 pub(super) use probes::{LifecycleProber, ProbeEvaluation};
 pub use probes::{ProbeProtocol, ProbeRequest};
 pub(super) use spec::{HookAction, LifecycleSpec, add_default_lifecycles, lifecycle_of};

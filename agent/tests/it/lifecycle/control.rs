@@ -33,7 +33,7 @@ impl GroupFixture {
             }));
     }
 
-    fn sets_variable(&mut self, name: &str, value: &str) {
+    pub(super) fn sets_variable(&mut self, name: &str, value: &str) {
         let next = json!({"task_id": "t", "variables": {name: value}});
         self.requests("pod", &json!({"id": 1, "next_run": next}));
     }

@@ -3,6 +3,7 @@
 
 mod control;
 mod group;
+mod options;
 mod order;
 mod probes;
 mod processes;

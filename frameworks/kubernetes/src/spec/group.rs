@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use allotment_framework_sdk::demand::TaskPolicy;
-use allotment_framework_sdk::groups::labels::BLOCKED;
+use allotment_framework_sdk::extras::TaskExtras;
+use allotment_framework_sdk::groups::labels::{BLOCKED, JOIN};
 use allotment_framework_sdk::groups::{NextRun, SharedVolumes};
 use allotment_framework_sdk::proto::allot::shared_volume;
 use allotment_framework_sdk::proto::mesos::{
@@ -20,7 +21,7 @@ use super::node::NodeFacts;
 use super::volumes::TokenKind;
 use super::{
     ContainerStage, PodConversionError, ReferencedObjects, container, containers, environment,
-    ephemeral, labels, list, resources, spec_of, text, volumes,
+    ephemeral, list, options, resources, spec_of, text, volumes,
 };
 
 /// The most bytes of files in a pod's volumes. They travel with its launch.
@@ -46,7 +47,7 @@ impl PlacedPod<'_> {
 pub(crate) struct PodTaskGroup {
     executor: ExecutorId,
     container: ContainerInfo,
-    tasks: Vec<(Task, BTreeMap<allotment_framework_sdk::ResourceName, f64>)>,
+    tasks: Vec<(Task, TaskExtras)>,
     /// Roughly its size on the wire.
     pub(crate) len: usize,
     /// For each container, the hash of its `next_run`, and why it is blocked.
@@ -149,18 +150,23 @@ pub(crate) fn build(
             ..policy.clone()
         };
         policy.write(&mut task.labels);
-        let mut labels = labels::of_container(placed, (stage, container_spec))?;
-        labels.extend(error.map(|_| (BLOCKED, "true".to_owned())));
-        task.labels.extend(
-            labels
-                .into_iter()
-                .map(|(key, value)| (key.to_owned(), value)),
-        );
+        if ephemeral::is_ephemeral(pod) {
+            let target = ephemeral::target(pod).map(|name| real_task_id(pod, name));
+            let target = target.transpose()?.map(|it| it.to_string());
+            task.labels
+                .insert(JOIN.to_owned(), target.unwrap_or_default());
+        }
+        if error.is_some() {
+            task.labels.insert(BLOCKED.to_owned(), "true".to_owned());
+        }
         if volumes::has_claims(pod) {
             let writer = format!("pod {}/{}", placed.namespace(), text(&pod.metadata.name));
             task.labels.insert(WRITER_LABEL.to_owned(), writer);
         }
-        tasks.push((task, resources::limits(pod, container_spec)));
+        let mut extras = TaskExtras::default();
+        extras.limits = resources::limits(pod, container_spec);
+        extras.options = Some(options::of_container(placed, (stage, container_spec)));
+        tasks.push((task, extras));
     }
     let fs_group = spec.security_context.as_ref().and_then(|it| it.fs_group);
     let container = ContainerInfo {
@@ -252,11 +258,10 @@ impl PodTaskGroup {
         extras: &mut Extras,
     ) -> Operation {
         let mut tasks = Vec::new();
-        for (mut task, limits) in self.tasks {
+        for (mut task, mut more) in self.tasks {
             task.resources = carve(&mut held, &task.resources).unwrap_or(task.resources);
-            let more = extras.task(&task.id);
-            more.limits = limits;
             more.host_user = host_user.map(str::to_owned);
+            *extras.task(&task.id) = more;
             tasks.push(task);
         }
         extras.executor(&self.executor).container = Some(self.container);

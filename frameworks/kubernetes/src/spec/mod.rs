@@ -1,7 +1,7 @@
 //! Converts Kubernetes objects to tasks and back. Every function is pure.
 //!
 //! - `support`: the fields that cannot be honoured. `resources`: what a pod needs.
-//! - `group`: a pod as a task group, with `container`, `environment`, `labels`, `probes` and
+//! - `group`: a pod as a task group, with `container`, `environment`, `options`, `probes` and
 //!   `volumes`. `ephemeral`: an ephemeral container as a pod.
 //! - `status`: a pod's status from its tasks. `service`: a Service as a declared service.
 //! - `node`: an agent as a Node. `access`: roles and permissions in Kubernetes' terms.
@@ -14,8 +14,8 @@ pub(crate) mod ephemeral;
 mod error;
 pub(crate) mod group;
 pub(crate) mod ingress;
-mod labels;
 pub(crate) mod node;
+mod options;
 pub(crate) mod policy;
 #[cfg(test)]
 mod policy_tests;

@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, SeccompProfile};
 
 use super::resources::GPU;
-use super::{containers, labels, list, probes, spec_of, text};
+use super::{containers, list, options, probes, spec_of, text};
 
 /// One sentence for each such field, which starts with the field's path.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -241,7 +241,7 @@ fn check_container(
     );
     let is_moved = !["", DEFAULT_MESSAGE_PATH].contains(&text(&container.termination_message_path));
     found.ignore(
-        is_moved && labels::message_path(container).is_none(),
+        is_moved && options::message_path(container).is_none(),
         at,
         "terminationMessagePath in a volume",
     );
@@ -249,7 +249,7 @@ fn check_container(
         return;
     };
     let at = format!("{at}.securityContext");
-    for name in labels::optional_capabilities(container) {
+    for name in options::optional_capabilities(container) {
         found.warnings.push(format!("{at}.capabilities.add {name} has an effect only on an agent whose --bounding-capabilities has it"));
     }
     if security.privileged == Some(true) {

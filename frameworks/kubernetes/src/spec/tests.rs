@@ -9,7 +9,11 @@ fn pod(spec: &Value) -> Pod {
     serde_json::from_value(json!({ "metadata": metadata, "spec": spec })).unwrap()
 }
 
-fn tasks(pod: &Pod, objects: &ReferencedObjects) -> Result<Vec<Task>, super::PodConversionError> {
+fn launch(
+    pod: &Pod,
+    objects: &ReferencedObjects,
+    extras: &mut Extras,
+) -> Result<Vec<Task>, super::PodConversionError> {
     let node = node::NodeFacts {
         name: "one".to_owned(),
         address: [10, 0, 0, 1].into(),
@@ -23,10 +27,41 @@ fn tasks(pod: &Pod, objects: &ReferencedObjects) -> Result<Vec<Task>, super::Pod
         tokens: &BTreeMap::new(),
     };
     let group = group::build(&placed, &TaskPolicy::default())?;
-    match group.launch(resources::of_pod(pod), None, &mut Extras::default()) {
+    match group.launch(resources::of_pod(pod), None, extras) {
         Operation::LaunchGroup { tasks, .. } => Ok(tasks),
         other => panic!("{other:?}"),
     }
+}
+
+fn tasks(pod: &Pod, objects: &ReferencedObjects) -> Result<Vec<Task>, super::PodConversionError> {
+    launch(pod, objects, &mut Extras::default())
+}
+
+#[test]
+fn a_containers_options_also_have_the_labels_that_agents_of_0_3_0_read() {
+    let pod = pod(&json!({"containers": [{
+        "name": "a", "image": "busybox", "stdin": true, "stdinOnce": true,
+        "terminationMessagePath": "/dev/termination-log",
+        "terminationMessagePolicy": "FallbackToLogsOnError",
+        "securityContext": {"capabilities": {"add": ["NET_RAW"]}},
+    }]}));
+    let mut extras = Extras::default();
+    let tasks = launch(&pod, &ReferencedObjects::default(), &mut extras).unwrap();
+    let mut info = allotment_framework_sdk::proto::mesos::TaskInfo::default();
+    let options = extras.task(&tasks[0].id).options.take().unwrap();
+    options.attach(&mut info);
+    let labels = info.labels.unwrap().labels;
+    let labels = labels.iter().map(|it| format!("{}={}", it.key, it.value()));
+    assert_eq!(
+        Vec::from_iter(labels),
+        [
+            "allot.stdin=once",
+            "allot.exit-message=/dev/termination-log",
+            "allot.exit-message.from-log=true",
+            "allot.probes.follow-redirects=true",
+            "allot.capabilities.optional=true",
+        ]
+    );
 }
 
 #[test]

@@ -27,7 +27,7 @@ use super::super::lifecycle::{GroupKey, LifecycleSpec, lifecycle_of};
 use super::super::network;
 use super::super::sandbox::ContainerId;
 use super::{AgentTask, AgentTaskPhase, TaskHost};
-pub(in super::super) use next_run::NextRunError;
+pub(in super::super) use next_run::{NextRunError, framework_data};
 use probing::PendingHook;
 
 /// The first update waits this long for the program to start, which makes it unnecessary.

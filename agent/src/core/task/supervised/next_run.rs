@@ -1,10 +1,12 @@
 //! Changes that take effect with a task's next container (`NextRun` in `group_control.proto`).
 //!
-//! The pending change is kept in `TaskInfo.data`, which the default executor does not use, so the
-//! task's own checkpoint record stores it.
+//! The pending change is kept in `TaskInfo.data`, in front of the framework's own data, so the task's
+//! own checkpoint record stores it.
 
 use allotment_proto::groups::{BLOCKED, label};
-use allotment_proto::{allot, mesos};
+use allotment_proto::internal::allot;
+use allotment_proto::mesos;
+use bytes::Bytes;
 use prost::Message as _;
 
 use super::super::AgentTask;
@@ -35,6 +37,15 @@ fn check(next: &allot::NextRun) -> Result<(), NextRunError> {
     }
 }
 
+/// The `data` that the task's framework sent.
+pub(in super::super::super) fn framework_data(info: &mesos::TaskInfo) -> Option<Bytes> {
+    let data = info.data.as_ref()?;
+    match data.strip_prefix(MAGIC) {
+        Some(pending) => allot::DisplacedTaskData::decode(pending).ok()?.data,
+        None => Some(data.clone()),
+    }
+}
+
 impl AgentTask {
     fn next_run(&self) -> Option<allot::NextRun> {
         let encoded = self.info.data.as_ref()?.strip_prefix(MAGIC)?;
@@ -51,7 +62,9 @@ impl AgentTask {
             return Err(NextRunError::UnknownTask);
         }
         check(next)?;
-        self.info.data = Some([MAGIC, &next.encode_to_vec()].concat().into());
+        let data = framework_data(&self.info);
+        let displaced = allot::DisplacedTaskData { data }.encode_to_vec();
+        self.info.data = Some([MAGIC, &next.encode_to_vec(), &displaced].concat().into());
         self.changed = true;
         Ok(())
     }
@@ -70,7 +83,7 @@ impl AgentTask {
             return false;
         };
         let info = &mut self.info;
-        (info.data, self.changed) = (None, true);
+        (info.data, self.changed) = (framework_data(info), true);
         if let Some(labels) = &mut info.labels {
             labels.labels.retain(|label| label.key != BLOCKED);
         }

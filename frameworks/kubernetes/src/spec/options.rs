@@ -1,15 +1,11 @@
-//! The settings of a container that travel as labels of its task.
+//! The settings of a container that travel as options of its task.
 
-use allotment_framework_sdk::IdError;
-use allotment_framework_sdk::groups::labels::{
-    EXIT_MESSAGE, EXIT_MESSAGE_FROM_LOG, FOLLOW_REDIRECTS, JOIN, OOM_SCORE_ADJ,
-    OPTIONAL_CAPABILITIES, STDIN,
-};
+use allotment_framework_sdk::extras::{StdinPipe, TaskOptions};
 use k8s_openapi::api::core::v1::Container;
 
-use super::group::{PlacedPod, real_task_id};
+use super::group::PlacedPod;
 use super::resources::{MIB, limit, request, round_up};
-use super::{ContainerStage, ephemeral, list, text};
+use super::{ContainerStage, list, text};
 
 /// Capabilities that agents withhold by default, and that most programs only use if they can.
 const DISPENSABLE: [&str; 8] = [
@@ -59,34 +55,22 @@ pub(super) fn optional_capabilities(container: &Container) -> Vec<&'static str> 
 pub(super) fn of_container(
     placed: &PlacedPod<'_>,
     (stage, container): (ContainerStage, &Container),
-) -> Result<Vec<(&'static str, String)>, IdError> {
-    let mut labels = vec![(FOLLOW_REDIRECTS, "true".to_owned())];
-    labels.extend(
-        oom_score_adj(placed, (stage, container)).map(|it| (OOM_SCORE_ADJ, it.to_string())),
-    );
-    if !optional_capabilities(container).is_empty() {
-        labels.push((OPTIONAL_CAPABILITIES, "true".to_owned()));
-    }
+) -> TaskOptions {
+    let mut options = TaskOptions::default();
+    options.follow_redirects = Some(true);
+    options.oom_score_adj = oom_score_adj(placed, (stage, container));
+    options.optional_capabilities = (!optional_capabilities(container).is_empty()).then_some(true);
     if container.stdin == Some(true) {
-        let closes = if container.stdin_once == Some(true) {
-            "once"
-        } else {
-            "open"
-        };
-        labels.push((STDIN, closes.to_owned()));
+        options.set_stdin(match container.stdin_once {
+            Some(true) => StdinPipe::Once,
+            _ => StdinPipe::Open,
+        });
     }
-    if let Some(path) = message_path(container) {
-        labels.push((EXIT_MESSAGE, path));
-        let falls_back = text(&container.termination_message_policy) == "FallbackToLogsOnError";
-        labels.extend(falls_back.then(|| (EXIT_MESSAGE_FROM_LOG, "true".to_owned())));
-    }
-    if ephemeral::is_ephemeral(placed.pod) {
-        let target = ephemeral::target(placed.pod)
-            .map(|name| real_task_id(placed.pod, name))
-            .transpose()?;
-        labels.push((JOIN, target.map(|it| it.to_string()).unwrap_or_default()));
-    }
-    Ok(labels)
+    options.exit_message_path = message_path(container);
+    let falls_back = options.exit_message_path.is_some()
+        && text(&container.termination_message_policy) == "FallbackToLogsOnError";
+    options.exit_message_from_log = falls_back.then_some(true);
+    options
 }
 
 /// The file for the termination message, unless it is in a volume, which may be read-only or the
@@ -111,7 +95,7 @@ pub(super) fn message_path(container: &Container) -> Option<String> {
 fn oom_score_adj(
     placed: &PlacedPod<'_>,
     (stage, container): (ContainerStage, &Container),
-) -> Option<i64> {
+) -> Option<i32> {
     let requested = request(container, "memory");
     let is_bounded = stage != ContainerStage::Init
         && requested.is_some()
@@ -122,7 +106,8 @@ fn oom_score_adj(
         "Burstable" => {
             let share =
                 requested.unwrap_or(0.0) / (placed.node.capacity.mem().as_f64() * MIB).max(1.0);
-            Some((1000 - round_up((1000.0 * share).floor()).min(1000).cast_signed()).clamp(3, 999))
+            let permille = i32::try_from(round_up((1000.0 * share).floor())).unwrap_or(i32::MAX);
+            Some((1000 - permille).clamp(3, 999))
         }
         _ => None,
     }
