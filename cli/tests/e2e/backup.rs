@@ -148,6 +148,25 @@ fn a_local_cluster_comes_back_in_another_directory() {
 }
 
 #[test]
+fn a_backup_has_the_secret_that_decrypts_the_registry_or_fails() {
+    let mut cluster = SecuredTestCluster::start();
+    let directory = temp_dir();
+    let path = |name: &str| directory.path().join(name);
+    let secret_file = cluster.path("master-0/secret");
+    let secret = fs::read(&secret_file).unwrap();
+    fs::remove_file(&secret_file).unwrap();
+    let (file, parts) = (path("backup"), path("parts"));
+    cluster.by_admin(&["backup", text(&file)]).ok();
+    allot(&["backup", text(&file), "--extract", text(&parts)]).ok();
+    assert_eq!(fs::read(parts.join("secret")).unwrap(), secret);
+
+    cluster.restart_first_master();
+    let failed = cluster.by_admin(&["backup", text(&path("useless"))]);
+    assert_fails(&failed, 4, "cannot decrypt the CA's key");
+    assert!(!path("useless").exists());
+}
+
+#[test]
 #[ignore = "needs python3"]
 fn a_secured_cluster_keeps_its_users_under_a_new_address() {
     let mut cluster = SecuredTestCluster::start();

@@ -61,6 +61,11 @@ impl SecuredTestCluster {
         self.masters[at].1 = Some(master);
     }
 
+    pub(crate) fn restart_first_master(&mut self) {
+        self.masters[0].1.take().unwrap().kill_9();
+        self.start_master(0, &["--secure"]);
+    }
+
     pub(crate) fn url(&self) -> String {
         let urls = self
             .masters

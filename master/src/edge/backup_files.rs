@@ -14,7 +14,9 @@ use futures_util::{Stream, stream};
 use tokio::io::AsyncReadExt as _;
 use tonic::{Request, Response, Status};
 
+use super::access::cert_renewal::{ClusterKeyError, MasterSealingKeys};
 use super::access::gate::AuthenticatedCall;
+use crate::access::AccessControl;
 
 /// The metadata key with which a `Backup` call requests `secret` or `audit.log` instead of the
 /// registry. Every master answers such a call, with no bytes if it does not have the file.
@@ -28,7 +30,7 @@ pub(super) type BackupChunks = Pin<Box<dyn Stream<Item = Result<BackupChunk, Sta
 pub(super) async fn serve(
     request: &Request<BackupRequest>,
     data_dir: &Path,
-    is_secured: bool,
+    (keys, access): (&MasterSealingKeys, &AccessControl),
 ) -> Result<Option<Response<BackupChunks>>, Status> {
     let Some(selection) = request.metadata().get(BACKUP_FILE_METADATA) else {
         return Ok(None);
@@ -41,36 +43,48 @@ pub(super) async fn serve(
     })?;
     AuthenticatedCall::from_request(request).set_audit_object(name.to_owned());
     let peer = request.extensions().get::<Peer>();
-    if is_secured && !peer.is_some_and(|peer| peer.is_encrypted) {
+    if access.is_secured() && !peer.is_some_and(|peer| peer.is_encrypted) {
         return Err(Status::permission_denied(format!(
             "a secured cluster sends its `{name}` only over TLS; run `allot login TOKEN`, or pass \
              an administrator's file with --credentials"
         )));
     }
-    // A repair may write, and a master with a frozen disk must still send its audit log.
-    if name == super::data_dir::SECRET_FILE {
-        let directory = data_dir.to_owned();
-        let _checked =
-            tokio::task::spawn_blocking(move || super::spare_copy::repair(&directory)).await;
-    }
-    let unreadable =
-        move |error: std::io::Error| Status::internal(format!("cannot read {name}: {error}"));
-    let chunks: BackupChunks = match tokio::fs::File::open(data_dir.join(name)).await {
-        Err(error) if error.kind() == ErrorKind::NotFound => Box::pin(stream::empty()),
-        opened => {
-            let file = opened.map_err(unreadable)?;
-            let len = file.metadata().await.map_err(unreadable)?.len();
-            let next = move |mut rest: tokio::io::Take<tokio::fs::File>| async move {
-                let mut data = BytesMut::with_capacity(CHUNK_LEN);
-                let n_read = rest.read_buf(&mut data).await.map_err(unreadable)?;
-                let data = data.freeze();
-                Ok::<_, Status>((n_read > 0).then_some((BackupChunk { data }, rest)))
-            };
-            Box::pin(stream::try_unfold(file.take(len), next))
-        }
+    let chunks = match name {
+        super::data_dir::SECRET_FILE => secret_chunks(keys, access)?,
+        _ => file_chunks(data_dir, name).await?,
     };
     let mut response = Response::new(chunks);
     let metadata = response.metadata_mut();
     metadata.insert(BACKUP_FILE_METADATA, selection.clone());
     Ok(Some(response))
+}
+
+/// The secret that decrypts the registry. Its file may be missing or changed by now.
+fn secret_chunks(keys: &MasterSealingKeys, access: &AccessControl) -> Result<BackupChunks, Status> {
+    if access.is_secured() && keys.signing_authority(access).is_err() {
+        let reason = ClusterKeyError::WrongSecret.to_string();
+        return Err(Status::failed_precondition(reason));
+    }
+    let data = keys
+        .secret_in_use()
+        .map(|secret| format!("{secret}\n").into());
+    let chunks = data.map(|data| Ok(BackupChunk { data }));
+    Ok(Box::pin(stream::iter(chunks)))
+}
+
+async fn file_chunks(data_dir: &Path, name: &'static str) -> Result<BackupChunks, Status> {
+    let unreadable =
+        move |error: std::io::Error| Status::internal(format!("cannot read {name}: {error}"));
+    let file = match tokio::fs::File::open(data_dir.join(name)).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Box::pin(stream::empty())),
+        opened => opened.map_err(unreadable)?,
+    };
+    let len = file.metadata().await.map_err(unreadable)?.len();
+    let next = move |mut rest: tokio::io::Take<tokio::fs::File>| async move {
+        let mut data = BytesMut::with_capacity(CHUNK_LEN);
+        let n_read = rest.read_buf(&mut data).await.map_err(unreadable)?;
+        let data = data.freeze();
+        Ok::<_, Status>((n_read > 0).then_some((BackupChunk { data }, rest)))
+    };
+    Ok(Box::pin(stream::try_unfold(file.take(len), next)))
 }

@@ -23,6 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::access::cert_renewal::MasterSealingKeys;
 use super::access::gate::AuthenticatedCall;
 use super::backup_files::{self, BackupChunks, CHUNK_LEN};
 use super::claims::MembershipClaimChecker;
@@ -63,6 +64,7 @@ struct AdvertisedMembership {
 pub(super) struct MastersService {
     handle: ReplicaHandle,
     credentials: MasterCredentials,
+    keys: MasterSealingKeys,
     claims: MembershipClaimChecker,
     handover: LeaderHandover,
     data_dir: Arc<Path>,
@@ -135,13 +137,14 @@ pub(super) fn metadata_hex(metadata: &MetadataMap, name: &str) -> u64 {
 impl MastersService {
     pub(super) fn new(
         handle: ReplicaHandle,
-        credentials: MasterCredentials,
+        (credentials, keys): (MasterCredentials, MasterSealingKeys),
         handover: LeaderHandover,
         (data_dir, disk): (&Path, DiskMonitor),
     ) -> Self {
         Self {
             handle,
             credentials,
+            keys,
             claims: MembershipClaimChecker::default(),
             handover,
             data_dir: data_dir.into(),
@@ -592,8 +595,9 @@ impl Masters for MastersService {
         &self,
         request: Request<allot::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        let is_secured = self.handle.table.borrow().access.is_secured();
-        if let Some(file) = backup_files::serve(&request, &self.data_dir, is_secured).await? {
+        let published = Arc::clone(&self.handle.table.borrow());
+        let security = (&self.keys, &published.access);
+        if let Some(file) = backup_files::serve(&request, &self.data_dir, security).await? {
             return Ok(file);
         }
         {

@@ -392,7 +392,7 @@ async fn prepare(
     let handover = service.handover.clone();
     let masters = MastersService::new(
         handle.clone(),
-        credentials,
+        (credentials, access.keys.clone()),
         handover.clone(),
         (&config.data_dir, disk.clone()),
     );

@@ -80,12 +80,14 @@ impl MasterSealingKeys {
         self.seal()
     }
 
+    /// The secret that this master uses, whatever has happened to its file since the start.
+    pub(in crate::edge) fn secret_in_use(&self) -> Option<&str> {
+        let generated = || self.generated_secret.1.get();
+        self.secret.as_ref().or_else(generated).map(String::as_str)
+    }
+
     pub(in crate::edge) fn seal(&self) -> Result<Seal, ClusterKeyError> {
-        let secret = self
-            .secret
-            .as_ref()
-            .or_else(|| self.generated_secret.1.get())
-            .ok_or(ClusterKeyError::NoSecret)?;
+        let secret = self.secret_in_use().ok_or(ClusterKeyError::NoSecret)?;
         Seal::of(secret).ok_or(ClusterKeyError::KeyDerivation)
     }
 
@@ -156,10 +158,16 @@ impl MasterCertificateRenewer {
     pub(in super::super) async fn run(mut self) {
         let mut table = self.service.security.table.clone();
         let mut view = self.view.clone();
+        let mut has_checked_secret = false;
         loop {
             let published = Arc::clone(&table.borrow_and_update());
             let is_leader = view.borrow_and_update().leading;
             if published.access.is_secured() {
+                if !std::mem::replace(&mut has_checked_secret, true)
+                    && let Err(reason) = self.service.keys.signing_authority(&published.access)
+                {
+                    warn!(%reason, "this master can neither issue certificates nor be backed up");
+                }
                 if let Err(reason) = self.renew_if_needed(&published.access).await {
                     warn!(%reason, "this master has no certificate");
                 }
