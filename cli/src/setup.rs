@@ -11,13 +11,14 @@ mod restore;
 mod units;
 
 use std::fmt;
-use std::io::{BufRead as _, IsTerminal as _, Write as _};
+use std::io::{BufRead as _, ErrorKind, IsTerminal as _, Write as _};
 use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use allotment_client::enroll::{EnrollmentRequest, enroll_as};
+use allotment_files::internal::{Draft, FileMode, replace};
 use allotment_operator::failure::left_out;
 use allotment_operator::host::hostname;
 use allotment_proto::allot::access_client::AccessClient;
@@ -431,21 +432,29 @@ async fn join(
 }
 
 fn write_secret(secret: &str) -> anyhow::Result<()> {
-    match std::fs::read_to_string(SECRET_FILE) {
-        Ok(old) if old.trim() == secret.trim() => return Ok(()),
-        // It may be the last copy that decrypts another cluster's registry.
-        Ok(_) => std::fs::rename(SECRET_FILE, format!("{SECRET_FILE}.old"))?,
-        Err(_) => {}
-    }
-    // Restrict the empty file first, so that the secret is never readable by others.
-    let written =
-        std::fs::write(SECRET_FILE, "").map(|()| set_owner_and_mode(SECRET_FILE, USER, 0o600));
-    written.with_context(|| format!("cannot write {SECRET_FILE}"))??;
-    Ok(std::fs::write(SECRET_FILE, format!("{secret}\n"))?)
+    let write = || {
+        match std::fs::read(SECRET_FILE) {
+            Ok(old) if old.trim_ascii() == secret.trim().as_bytes() => return Ok(()),
+            // It may be the last copy that decrypts another cluster's registry.
+            Ok(old) => replace(
+                format!("{SECRET_FILE}.old").as_ref(),
+                &old,
+                FileMode::Private,
+            )?,
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => return Err(error.into()),
+        }
+        let mut draft = Draft::create(SECRET_FILE.as_ref(), FileMode::Private)?;
+        writeln!(draft, "{secret}")?;
+        set_owner_and_mode(draft.path(), USER, 0o600)?;
+        anyhow::Ok(draft.commit().map(drop)?)
+    };
+    write().with_context(|| format!("cannot write {SECRET_FILE}"))
 }
 
-fn set_owner_and_mode(path: &str, user: &str, mode: u32) -> anyhow::Result<()> {
+fn set_owner_and_mode(path: impl AsRef<Path>, user: &str, mode: u32) -> anyhow::Result<()> {
     use std::os::unix::fs::PermissionsExt as _;
+    let path = path.as_ref();
     let known = allotment_security::accounts::by_name(user)?;
     let known = known.with_context(|| format!("user {user} not found"))?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;

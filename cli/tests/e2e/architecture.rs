@@ -341,7 +341,6 @@ fn only_one_module_replaces_files() {
         "agent/containerizer/src/supervisor/volume_adoption.rs: exchange_for_link",
         "agent/containerizer/src/supervisor/volume_owner.rs: copy_record",
         "agent/ingress/src/access_log.rs: write",
-        "cli/src/setup.rs: write_secret",
         "framework-sdk/src/runtime/replication/writer.rs: make_durable",
         "frameworks/batch/src/client/spool.rs: write_chunk",
         "frameworks/batch/src/edge/output_files.rs: commit",

@@ -20,7 +20,7 @@ const SUFFIX: &str = ".part";
 /// How much of a file's name its draft repeats. The whole name must fit into 255 bytes.
 const NAME_LEN_MAX: usize = 200;
 /// More than the threads that can write one file at once. It ends the search in a directory that
-/// somebody has filled with such names.
+/// another user has filled with such names.
 const DRAFTS_MAX: u32 = 1024;
 
 /// The permissions that a file has from its creation on.
@@ -252,7 +252,7 @@ fn claim(base: BorrowedFd<'_>, path: &Path, mode: FileMode) -> io::Result<Option
         FileMode::Private => 0o600,
         FileMode::Umask => 0o666,
     });
-    // An existing file is never reused, because somebody may have opened it under a wider mode.
+    // An existing file is never reused, because another user may have opened it under a wider mode.
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
     let created = match openat(base, path, flags, mode) {
         Err(Errno::EXIST) if remove_abandoned(base, path) => openat(base, path, flags, mode),

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use allotment_files::internal::{FileMode, replace};
+use allotment_files::internal::{Verdict, repair_from_spare, replace_with_spare};
 use allotment_proto::allot::GetLeaderResponse;
 
 const FILE: &str = "meta/cluster";
@@ -34,12 +34,29 @@ pub(in super::super) struct ClusterMembership {
     cluster: Arc<Mutex<Option<String>>>,
 }
 
+fn is_valid(id: &[u8]) -> bool {
+    !id.is_empty() && id.iter().all(u8::is_ascii_graphic)
+}
+
+fn verify(found: &[u8], _spare: Option<&[u8]>) -> Verdict {
+    // A file that has lost its end has no newline.
+    match found.ends_with(b"\n") && is_valid(found.trim_ascii()) {
+        true => Verdict::Plausible,
+        false => Verdict::Invalid,
+    }
+}
+
 impl ClusterMembership {
     /// Reads the id that an earlier run persisted in the work directory.
     pub(in super::super) fn read(work_dir: &Path) -> Self {
         let file = work_dir.join(FILE);
+        match repair_from_spare(&file, verify) {
+            Ok(false) => {}
+            Ok(true) => tracing::warn!("{FILE} was damaged, and was restored from its spare copy"),
+            Err(error) => tracing::warn!(%error, "cannot check this agent's cluster id"),
+        }
         let cluster = match fs::read_to_string(&file) {
-            Ok(text) => Some(text.trim().to_owned()).filter(|id| !id.is_empty()),
+            Ok(text) => Some(text.trim().to_owned()).filter(|id| is_valid(id.as_bytes())),
             Err(error) => {
                 if error.kind() != io::ErrorKind::NotFound {
                     let file = file.display();
@@ -81,7 +98,7 @@ impl ClusterMembership {
             return;
         }
         let line = format!("{cluster}\n");
-        if let Err(error) = replace(&self.file, line.as_bytes(), FileMode::Umask) {
+        if let Err(error) = replace_with_spare(&self.file, line.as_bytes()) {
             // This process still knows the id; the next one learns it from a master again.
             tracing::warn!(%error, "cannot store this agent's cluster id");
         }
@@ -98,6 +115,23 @@ mod tests {
             cluster_id: cluster.to_owned(),
             succeeds: succeeds.iter().map(|&id| id.to_owned()).collect(),
             ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_damaged_id_is_restored() {
+        for damaged in [&b"abd\n"[..], b"ab", b"", b"\xff\0\0\n"] {
+            let directory = tempfile::tempdir().unwrap();
+            fs::create_dir(directory.path().join("meta")).unwrap();
+            ClusterMembership::read(directory.path()).record("abc");
+            let path = directory.path().join(FILE);
+            let written = fs::metadata(&path).unwrap().modified().unwrap();
+            fs::write(&path, damaged).unwrap();
+            let file = fs::File::open(&path).unwrap();
+            file.set_modified(written).unwrap();
+            let home = ClusterMembership::read(directory.path());
+            assert_eq!(home.check_master(&of("abc", &[])), Ok(()));
+            assert!(home.check_master(&of("abd", &[])).is_err());
         }
     }
 

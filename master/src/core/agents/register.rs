@@ -300,8 +300,8 @@ impl MasterCore {
         }
         Some(format!(
             "agent {id} is registered with the certificate of {registered_name}, but presented {}; if its \
-             credentials are lost, create a token with `allot token add agent {registered_name}` and start \
-             the agent with --join and that token",
+             credentials are lost, create a token with `allot token add agent {registered_name}`, delete \
+             any `credentials.pem` in its --work-dir, and start it with --join and that token",
             certificate.map_or_else(|| "none".to_owned(), truncated)
         ))
     }
