@@ -93,8 +93,8 @@ pub enum JobSpecError {
     #[error("a parallel job has {n_nodes} nodes, or an empty node group; request 1 to {NODES_MAX}")]
     InvalidNodeCount { n_nodes: u64 },
     #[error(
-        "the option {name} is malformed, or does not fit the cluster's jobs, or can be set only in \
-         the template at submission; see the field with that name in job_options.proto"
+        "the option {name} is malformed, or cannot be set here; {}",
+        crate::internal::job_options::attributes::advice(name)
     )]
     InvalidOption { name: &'static str },
     #[error("{text:?} contains a NUL byte, which cannot be passed to a program")]

@@ -273,7 +273,11 @@ impl QueueCore {
         if running.run.started.is_some() {
             return;
         }
-        running.run.started = Some(now);
+        // An earlier leader may have seen the start without persisting it.
+        running.run.started = Some(match running.is_inherited {
+            true => running.run.launched,
+            false => now,
+        });
         running.waits_for = None;
         let is_evicted = running.eviction.is_some();
         let (host, url) = (running.run.host.clone(), running.run.agent_url.clone());

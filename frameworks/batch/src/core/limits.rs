@@ -43,8 +43,7 @@ pub(super) fn shares(spec: &JobSpec, cluster: u32) -> Vec<LimitShare> {
             capacity: None,
         })
         .collect();
-    let throttle = job_options::of(spec).array_throttle;
-    limit_shares.extend(spec.max_running.or(throttle).map(|capacity| LimitShare {
+    limit_shares.extend(job_options::throttle(spec).map(|capacity| LimitShare {
         name: format!("{CLUSTER_PREFIX}{cluster}").into(),
         amount: 1000,
         capacity: Some(u64::from(capacity) * 1000),

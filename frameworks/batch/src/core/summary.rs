@@ -71,7 +71,7 @@ impl SummaryFilter {
             account: account(cluster),
             submitted: seconds(cluster.submitted),
             array: (cluster.array.as_ref()).map_or_else(numbered, |it| Some(it.to_string())),
-            throttle: (job_options::of(template).array_throttle).or(template.max_running),
+            throttle: job_options::throttle(template),
             time_limit: job_options::time_limit(template),
             dependencies: None,
             partition: cluster.partition.as_deref().map(str::to_owned),
@@ -116,7 +116,7 @@ fn sized_row(template: &JobSpec, edits: Option<&JobSpec>, size: JobSize, priorit
     }
 }
 
-/// The summaries of one cluster. Jobs whose nodes or time limit differ from its own have separate ones.
+/// The summaries of one cluster. Jobs whose nodes or options differ from its own have separate ones.
 #[derive(Debug)]
 pub(crate) struct ClusterSummaries {
     plain: ClusterSummary,
@@ -131,21 +131,33 @@ impl ClusterSummaries {
         }
     }
 
-    /// The summary that describes a job with these edits.
-    pub(crate) fn of(&mut self, edits: Option<&JobSpec>) -> &mut ClusterSummary {
-        let Some(edits) = edits.filter(|it| replaces_options(it) || it.parallel.is_some()) else {
-            return &mut self.plain;
+    /// The summary that describes job `proc` of the cluster after these edits.
+    pub(crate) fn of(
+        &mut self,
+        cluster: &JobCluster,
+        proc: u32,
+        edits: Option<&JobSpec>,
+    ) -> &mut ClusterSummary {
+        let is_shown = |it: &JobSpec| {
+            replaces_options(it) || it.parallel.is_some() || it.max_running.is_some()
         };
+        if !cluster.changes(proc).into_iter().chain(edits).any(is_shown) {
+            return &mut self.plain;
+        }
+        let layers = || (edits.into_iter().chain(cluster.changes(proc))).chain([&cluster.template]);
+        let with_options = layers().find(|it| replaces_options(it));
+        let with_options = with_options.unwrap_or(&cluster.template);
         let rows = std::mem::take(&mut self.plain.rows);
         let mut own = self.plain.clone();
         self.plain.rows = rows;
-        own.nodes = n_nodes(edits).map_or(own.nodes, |n| whole(n * 1000));
-        if replaces_options(edits) {
-            own.time_limit = job_options::time_limit(edits);
-            own.slurm = own.slurm.and_then(|_| slurm_literal(edits));
-        }
+        own.nodes = (layers().find_map(n_nodes)).map_or(own.nodes, |n| whole(n * 1000));
+        own.throttle = (layers().find_map(|it| it.max_running))
+            .or_else(|| job_options::throttle(with_options));
+        own.time_limit = job_options::time_limit(with_options);
+        own.slurm = own.slurm.and_then(|_| slurm_literal(with_options));
         let is_same = |it: &ClusterSummary| {
-            (it.nodes, it.time_limit, &it.slurm) == (own.nodes, own.time_limit, &own.slurm)
+            (it.nodes, it.throttle, it.time_limit, &it.slurm)
+                == (own.nodes, own.throttle, own.time_limit, &own.slurm)
         };
         if is_same(&self.plain) {
             return &mut self.plain;
@@ -247,7 +259,9 @@ impl QueueCore {
             };
             for (key, job) in jobs {
                 let row = self.row(key, job, cluster, &mut causes);
-                summaries.of(job.edits.as_deref()).add(key.proc, row);
+                summaries
+                    .of(cluster, key.proc, job.edits.as_deref())
+                    .add(key.proc, row);
                 n_jobs += usize::from(is_array);
             }
             let is_selected = |proc: &u32| procs.is_none_or(|procs| procs.contains(proc));
@@ -255,7 +269,7 @@ impl QueueCore {
             if let Some(proc) = indices.first() {
                 let default_mib = self.settings.default_memory_mib;
                 let (size, priority) = cluster.size_and_priority(*proc, None, default_mib);
-                summaries.of(None).rows.push(JobRow {
+                summaries.plain.rows.push(JobRow {
                     indices,
                     cause: WaitCause::Throttle.into(),
                     ..sized_row(&cluster.template, None, size, priority)
@@ -275,7 +289,9 @@ impl QueueCore {
         };
         let mut summaries = ClusterSummaries::new(filter.summary_of(key.cluster, cluster)?);
         let row = self.row(key, job, cluster, &mut BTreeMap::new());
-        summaries.of(job.edits.as_deref()).add(key.proc, row);
+        summaries
+            .of(cluster, key.proc, job.edits.as_deref())
+            .add(key.proc, row);
         summaries.finish().next()
     }
 

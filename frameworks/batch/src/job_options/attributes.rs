@@ -131,6 +131,21 @@ pub(crate) static OPTION_ATTRIBUTES: [OptionAttribute; 11] = [
     },
 ];
 
+/// How to set the option with this name.
+pub(crate) fn advice(name: &str) -> &'static str {
+    match name {
+        ARRAY_INDICES => {
+            "set `array_indices` in the template at submission, with one index for each job, such \
+             as 1-3,7, and give the jobs no changes of their own"
+        }
+        ARRAY_THROTTLE => "set `array_throttle` to 1 or more",
+        DEPENDENCIES => "set `dependencies` in the template at submission, such as afterok:12",
+        SLURM_MAIL => "set `mail` in the template at submission, with sbatch's types, such as END",
+        TIME_LIMIT => "set `time_limit_seconds`, with 0 for no limit",
+        _ => "set it in the template at submission, in `options`; job_options.proto has the fields",
+    }
+}
+
 fn put<T>(field: &mut Option<T>, value: Option<T>) -> Option<()> {
     *field = Some(value?);
     Some(())

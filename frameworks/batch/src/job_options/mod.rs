@@ -50,6 +50,11 @@ pub fn time_limit(spec: &JobSpec) -> Option<u32> {
     of(spec).time_limit_seconds.filter(|seconds| *seconds > 0)
 }
 
+/// How many jobs of its cluster may run at once.
+pub fn throttle(spec: &JobSpec) -> Option<u32> {
+    spec.max_running.or_else(|| of(spec).array_throttle)
+}
+
 /// Whether it is a job of Slurm's commands.
 pub fn is_slurm(spec: &JobSpec) -> bool {
     of(spec).slurm.is_some()

@@ -146,8 +146,12 @@ impl HistoryReader {
             if let Some(mut own) = filter.summary_of(id, &cluster).map(ClusterSummaries::new) {
                 ends.sort_unstable_by_key(|(proc, _)| *proc);
                 for (proc, end) in ends {
-                    own.of(end.edits.as_ref())
-                        .push_ended(&cluster, proc, end, default_mib);
+                    own.of(&cluster, proc, end.edits.as_ref()).push_ended(
+                        &cluster,
+                        proc,
+                        end,
+                        default_mib,
+                    );
                 }
                 summaries.extend(own.finish());
             }

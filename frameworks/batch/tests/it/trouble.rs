@@ -383,3 +383,21 @@ fn a_job_survives_an_outage_shorter_than_the_grace_period() {
     assert_eq!(state_after(&mut queue, 10), "idle");
     assert_eq!(queue.offer("cpus:1; mem:128").len(), 1);
 }
+
+#[test]
+fn a_restart_of_the_queue_does_not_become_the_start_of_a_running_job() {
+    let (mut queue, directory) = (TestQueue::new(), tempfile::tempdir().unwrap());
+    let without_log = JobSpec {
+        log: None,
+        ..spec()
+    };
+    queue.submit(without_log, 1);
+    let task = queue.offer("cpus:1; mem:1024").remove(0).id;
+    let launched = queue.now;
+    queue.update(update(&task, TaskState::TaskRunning));
+    queue.restart(directory.path(), settings());
+    queue.now = launched + Duration::from_secs(3600);
+    queue.update(update(&task, TaskState::TaskRunning));
+    let started = queue.core.show(key(1, 0)).unwrap().started_at.unwrap();
+    assert!((started - launched.as_secs_f64()).abs() < 0.5, "{started}");
+}
