@@ -185,7 +185,8 @@ async fn restore(ctx: &CliContext, file: PathBuf, data: Option<PathBuf>) -> anyh
         json!({ "data": data.to_string_lossy() }),
         &format!(
             "restored the registry to {}; start the master with `allot master --bootstrap --data \
-         {}`, then join the other masters with empty data directories",
+         {} --secret-file FILE`, where FILE is the old masters' `secret` if they had one, then \
+         join the other masters with empty data directories",
             data.display(),
             data.display()
         ),

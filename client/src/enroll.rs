@@ -261,7 +261,12 @@ pub fn renew(
         let enrolled = with_timeout(AccessClient::new(leader).renew(request)).await?;
         let material = material(key, enrolled);
         let shared_credentials = credentials.clone();
-        tokio::task::spawn_blocking(move || shared_credentials.renew(material))
+        let renew = move || {
+            let renewed = shared_credentials.renew(material);
+            (shared_credentials.file().into_iter()).for_each(crate::disk::update_spare);
+            renewed
+        };
+        tokio::task::spawn_blocking(renew)
             .await
             .map_err(|join_error| join_error.to_string())?
             .map_err(|error| error.to_string())

@@ -160,10 +160,25 @@ fn a_backup_has_the_secret_that_decrypts_the_registry_or_fails() {
     allot(&["backup", text(&file), "--extract", text(&parts)]).ok();
     assert_eq!(fs::read(parts.join("secret")).unwrap(), secret);
 
+    fs::write(path("value"), "hunter2").unwrap();
+    let value = path("value");
+    let set = ["secret", "set", "/password", "--file", text(&value)];
     cluster.restart_first_master();
-    let failed = cluster.by_admin(&["backup", text(&path("useless"))]);
-    assert_fails(&failed, 4, "cannot decrypt the CA's key");
-    assert!(!path("useless").exists());
+    cluster.by_admin(&set).ok();
+    assert_eq!(fs::read(&secret_file).unwrap(), secret);
+
+    // Without both copies, the master gets another secret.
+    cluster.stop_first_master();
+    fs::remove_file(&secret_file).unwrap();
+    fs::remove_file(secret_file.with_extension("spare")).unwrap();
+    cluster.restart_first_master();
+    let useless = path("useless");
+    for command in [&["backup", text(&useless), "--allow-missing"][..], &set] {
+        let failed = cluster.by_admin(command);
+        let is_explained = failed.stderr.contains("`secret` is missing or wrong");
+        assert!(failed.code != 0 && is_explained, "{failed:?}");
+    }
+    assert!(!useless.exists());
 }
 
 #[test]

@@ -61,8 +61,14 @@ impl SecuredTestCluster {
         self.masters[at].1 = Some(master);
     }
 
+    pub(crate) fn stop_first_master(&mut self) {
+        if let Some(master) = self.masters[0].1.take() {
+            master.kill_9();
+        }
+    }
+
     pub(crate) fn restart_first_master(&mut self) {
-        self.masters[0].1.take().unwrap().kill_9();
+        self.stop_first_master();
         self.start_master(0, &["--secure"]);
     }
 

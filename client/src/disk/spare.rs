@@ -24,6 +24,14 @@ pub fn repair_credentials(path: &Path) -> io::Result<bool> {
     }
 }
 
+/// Brings the spare of renewed credentials up to date, because its certificate may soon be
+/// rejected. A user's credentials have no spare, and get none.
+pub(crate) fn update_spare(path: &Path) {
+    if path.with_added_extension("spare").exists() {
+        let _retried_by_the_next_check = repair_credentials(path);
+    }
+}
+
 fn verify(found: &[u8], spare: Option<&[u8]>) -> Verdict {
     let parse = |bytes: &[u8]| Material::from_pem(str::from_utf8(bytes).ok()?).ok();
     let Some(new) = parse(found).filter(is_consistent) else {
@@ -178,5 +186,21 @@ mod tests {
         fs::remove_file(&path).unwrap();
         assert!(!repair_credentials(&path).unwrap());
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn only_an_existing_spare_follows_a_renewal() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("credentials.pem");
+        issue().write(&path).unwrap();
+        update_spare(&path);
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+        repair_credentials(&path).unwrap();
+        issue().write(&path).unwrap();
+        update_spare(&path);
+        let renewed = fs::read(&path).unwrap();
+        fs::write(&path, "").unwrap();
+        assert!(repair_credentials(&path).unwrap());
+        assert_eq!(fs::read(&path).unwrap(), renewed);
     }
 }

@@ -14,7 +14,7 @@ use futures_util::{Stream, stream};
 use tokio::io::AsyncReadExt as _;
 use tonic::{Request, Response, Status};
 
-use super::access::cert_renewal::{ClusterKeyError, MasterSealingKeys};
+use super::access::cert_renewal::MasterSealingKeys;
 use super::access::gate::AuthenticatedCall;
 use crate::access::AccessControl;
 
@@ -61,10 +61,8 @@ pub(super) async fn serve(
 
 /// The secret that decrypts the registry. Its file may be missing or changed by now.
 fn secret_chunks(keys: &MasterSealingKeys, access: &AccessControl) -> Result<BackupChunks, Status> {
-    if access.is_secured() && keys.signing_authority(access).is_err() {
-        let reason = ClusterKeyError::WrongSecret.to_string();
-        return Err(Status::failed_precondition(reason));
-    }
+    let checked = keys.check_secret(access);
+    checked.map_err(|error| Status::failed_precondition(error.to_string()))?;
     let data = keys
         .secret_in_use()
         .map(|secret| format!("{secret}\n").into());

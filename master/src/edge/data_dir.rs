@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use allotment_files::internal::replace_with_spare;
+use allotment_files::internal::{FileMode, replace, replace_with_spare};
 use allotment_raft::store::{
     DiskDirectory, InitialRaftState, RaftStore, RaftStoreError, RecoveredRaftState, StoreExtent,
 };
@@ -434,7 +434,17 @@ impl MasterDataDir {
             let len = secret.len();
             return Err(RegistryError::Secret { len });
         }
-        if stored.is_none_or(|stored| stored.trim() != secret) {
+        if stored.as_ref().is_none_or(|stored| stored.trim() != secret) {
+            if let Some(stored) = stored {
+                // It may be the last copy that decrypts the registry.
+                let kept = file.with_extension("old");
+                replace(&kept, stored.as_bytes(), FileMode::Private).map_err(|source| {
+                    let folder = self.path.clone();
+                    RegistryError::Folder { folder, source }
+                })?;
+                let kept = kept.display();
+                tracing::warn!("the given secret replaces the stored one, which is kept in {kept}");
+            }
             self.write(SECRET_FILE, &secret)?;
         }
         Ok(Some(secret))

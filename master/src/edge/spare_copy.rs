@@ -6,7 +6,8 @@ use std::path::Path;
 
 use allotment_client::disk::repair_credentials;
 use allotment_files::internal::{
-    Verdict, read_spare, repair_from_spare, replaced_path, upgrade_master_spare, write_spare,
+    Verdict, read_spare, repair_from_spare, replace_with_spare, replaced_path,
+    upgrade_master_spare, write_spare,
 };
 use tracing::warn;
 
@@ -29,8 +30,7 @@ pub(super) fn repair(directory: &Path) -> Vec<&'static str> {
         Ok(()) => {
             let identity = repair_from_spare(&directory.join(IDENTITY_FILE), verify_identity);
             record(IDENTITY_FILE, identity.map_err(io::Error::other));
-            let secret = repair_from_spare(&directory.join(SECRET_FILE), verify_secret);
-            record(SECRET_FILE, secret.map_err(io::Error::other));
+            record(SECRET_FILE, repair_secret(directory));
         }
         Err(error) => warn!(%error, "cannot convert the spare copy of an earlier version"),
     }
@@ -50,6 +50,17 @@ pub(super) fn repair(directory: &Path) -> Vec<&'static str> {
         }
     }
     repaired
+}
+
+/// Unlike other files, a missing secret is restored too, because nothing else decrypts the registry.
+fn repair_secret(directory: &Path) -> io::Result<bool> {
+    let path = directory.join(SECRET_FILE);
+    if !path.try_exists()?
+        && let Some(spare) = read_spare(&path.with_extension("spare"))
+    {
+        return replace_with_spare(&path, &spare).map(|()| true);
+    }
+    repair_from_spare(&path, verify_secret).map_err(io::Error::other)
 }
 
 fn verify_identity(found: &[u8], _spare: Option<&[u8]>) -> Verdict {
@@ -121,6 +132,18 @@ mod tests {
             let expected = if is_restored { SECRET } else { found };
             assert_eq!(fs::read_to_string(&file).unwrap(), expected);
         }
+    }
+
+    #[test]
+    fn a_deleted_secret_is_restored() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join(SECRET_FILE);
+        assert!(repair(directory.path()).is_empty());
+        fs::write(&file, SECRET).unwrap();
+        assert!(repair(directory.path()).is_empty());
+        fs::remove_file(&file).unwrap();
+        assert_eq!(repair(directory.path()), [SECRET_FILE]);
+        assert_eq!(fs::read_to_string(&file).unwrap(), SECRET);
     }
 
     #[test]

@@ -65,7 +65,7 @@ impl AccessService {
         let id = format!("AL{}", random_hex(9).map_err(internal)?.to_uppercase());
         let secret = random_hex(20).map_err(internal)?;
         call.set_audit_object(format!("access key {id} of {owner:.128}"));
-        let seal = self.keys.seal().map_err(failed_precondition)?;
+        let seal = self.seal_for_writing().await.map_err(failed_precondition)?;
         let sealed = seal.close(&sealed_name(&id), secret.as_bytes());
         let record = AccessKeyRecord {
             view: AccessKeyView {

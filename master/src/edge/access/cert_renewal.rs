@@ -41,8 +41,8 @@ pub(in crate::edge) enum ClusterKeyError {
     #[error("this cluster is not secured and has no CA; run `allot secure begin` to create one")]
     NoCa,
     #[error(
-        "cannot decrypt the CA's key with this master's `secret`; restore the file that the \
-         masters had when the CA was created"
+        "cannot decrypt the CA's key, because this master's `secret` is missing or wrong; restart \
+         it with --secret-file and the `secret` of another master or of a backup"
     )]
     WrongSecret,
     #[error(transparent)]
@@ -67,8 +67,24 @@ fn sealed_name(id: &str) -> String {
 }
 
 impl MasterSealingKeys {
-    /// As [`Self::seal`], but a master without a secret creates one.
-    pub(in crate::edge) async fn seal_or_create_secret(&self) -> Result<Seal, ClusterKeyError> {
+    /// Checks that a secured cluster's registry was encrypted with this master's secret. Whatever
+    /// another secret encrypts is lost once the right one is back.
+    pub(in crate::edge) fn check_secret(
+        &self,
+        access: &AccessControl,
+    ) -> Result<(), ClusterKeyError> {
+        match access.is_secured() {
+            true => self.signing_authority(access).map(drop),
+            false => Ok(()),
+        }
+    }
+
+    /// The seal for a new value. A master without a secret creates one.
+    pub(in crate::edge) async fn seal_or_create_secret(
+        &self,
+        access: &AccessControl,
+    ) -> Result<Seal, ClusterKeyError> {
+        self.check_secret(access)?;
         if self.secret.is_none() {
             let (directory, generated) = &*self.generated_secret;
             let make = async || super::super::data_dir::create_secret(directory);
@@ -98,7 +114,8 @@ impl MasterSealingKeys {
     ) -> Result<Authority, ClusterKeyError> {
         let record = access.authorities().first();
         let record = record.ok_or(ClusterKeyError::NoCa)?;
-        let key = self.seal()?.open(&sealed_name(&record.id), &record.key);
+        let seal = self.seal().ok();
+        let key = seal.and_then(|seal| seal.open(&sealed_name(&record.id), &record.key));
         let key = key.ok_or(ClusterKeyError::WrongSecret)?;
         Authority::open(&record.id, &record.certificate, &key).map_err(ClusterKeyError::Authority)
     }
@@ -164,9 +181,9 @@ impl MasterCertificateRenewer {
             let is_leader = view.borrow_and_update().leading;
             if published.access.is_secured() {
                 if !std::mem::replace(&mut has_checked_secret, true)
-                    && let Err(reason) = self.service.keys.signing_authority(&published.access)
+                    && let Err(reason) = self.service.keys.check_secret(&published.access)
                 {
-                    warn!(%reason, "this master can neither issue certificates nor be backed up");
+                    tracing::error!(%reason, "this master cannot use secrets, issue certificates or be backed up");
                 }
                 if let Err(reason) = self.renew_if_needed(&published.access).await {
                     warn!(%reason, "this master has no certificate");
@@ -312,7 +329,15 @@ async fn read_credentials(file: &Path) -> Option<Credentials> {
 }
 
 async fn write_credentials(credentials: Credentials, material: Material) -> Result<(), String> {
-    tokio::task::spawn_blocking(move || credentials.renew(material))
+    let renew = move || {
+        let renewed = credentials.renew(material);
+        // The certificate in the spare copy may soon be rejected. The next scrub retries.
+        let _updated = credentials
+            .file()
+            .map(allotment_client::disk::repair_credentials);
+        renewed
+    };
+    tokio::task::spawn_blocking(renew)
         .await
         .map_err(|died| died.to_string())?
         .map_err(|error| error.to_string())

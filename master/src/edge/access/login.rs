@@ -138,7 +138,7 @@ impl AccessService {
         let Some(secret) = trust.client_secret.take() else {
             return Ok(None);
         };
-        let seal = self.keys.seal()?;
+        let seal = self.seal_for_writing().await?;
         let sealed = seal.close(&sealed_name(&trust.issuer), secret.as_bytes());
         Ok(Some(sealed?.into()))
     }

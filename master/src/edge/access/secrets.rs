@@ -148,7 +148,7 @@ impl Secrets for AccessService {
             return Ok(Response::new(self.secret(&path).await?.view));
         }
         self.check_size_limit(&path, value.len()).await?;
-        let seal = self.keys.seal_or_create_secret().await;
+        let seal = self.seal_for_writing().await;
         let seal = seal.map_err(failed_precondition)?;
         let sealed = seal.close(&sealed_name(&path), &value);
         let view = SecretView {

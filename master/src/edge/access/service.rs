@@ -6,6 +6,7 @@ use allotment_proto::allot;
 use allotment_proto::allot::access_server::{Access as AccessApi, AccessServer};
 use allotment_proto::allot::change_access_request::Change;
 use allotment_security::authority::{LEAF_LIFE, random_hex};
+use allotment_security::sealed::Seal;
 use allotment_security::{
     Authority, Caller, Identity, Invitation, Leaf, Object, Peer, PeerCertificate, PrincipalKind,
     Right,
@@ -47,6 +48,12 @@ pub(in super::super) struct AccessService {
 impl AccessService {
     pub(in super::super) fn server(self) -> AccessServer<Self> {
         AccessServer::new(self)
+    }
+
+    /// The seal with which to encrypt a new value.
+    pub(in crate::edge) async fn seal_for_writing(&self) -> Result<Seal, ClusterKeyError> {
+        let published = self.security.published();
+        self.keys.seal_or_create_secret(&published.access).await
     }
 
     /// The signing CA, with its private key.

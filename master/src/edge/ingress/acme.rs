@@ -423,7 +423,7 @@ impl AcmeClient {
     }
 
     async fn seal(&self, key: &str, value: &[u8]) -> Result<Bytes, AcmeError> {
-        let seal = self.access.keys.seal_or_create_secret().await;
+        let seal = self.access.seal_for_writing().await;
         let sealed = seal
             .map_err(|error| AcmeError::Store(error.to_string()))?
             .close(key, value);

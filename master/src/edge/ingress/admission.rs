@@ -47,7 +47,7 @@ pub(in crate::edge) async fn admit_definitions(
         .iter_mut()
         .flat_map(|it| &mut it.certificates)
     {
-        let seal = access.keys.seal_or_create_secret().await.ok();
+        let seal = access.seal_for_writing().await.ok();
         let sealed = seal.and_then(|seal| seal.close(INLINE_SEAL_NAME, &certificate.pem).ok());
         certificate.pem = sealed.map(Bytes::from).unwrap_or_default();
     }
