@@ -174,6 +174,10 @@ class GeneratedClient(unittest.TestCase):
             self.assertRaisesRegex(grpc.RpcError, name, edit, changes)
             self.assertRaisesRegex(grpc.RpcError, name, submit, "0", 1, changes)
         self.assertRaisesRegex(grpc.RpcError, "SlurmMail", submit, "0", 1, mail={"types": ["BOGUS"], "to": "ann"})
+        self.assertRaisesRegex(grpc.RpcError, "SlurmNodes", submit, "0", 1, node_sizing={"nodes_min": 1, "nodes_max": 1})
+        self.assertRaisesRegex(grpc.RpcError, "ContainerWorkdir", submit, "0", 1, container_workdir="/usr")
+        self.assertRaisesRegex(grpc.RpcError, "ContainerWorkdir", submit, "0", 1, {"options": {"container_workdir": "/"}})
+        self.assertRaisesRegex(grpc.RpcError, "ArrayThrottle", submit, "0", 2, {"options": {"array_throttle": 1}})
         edit({"options": {"array_throttle": 2, "time_limit_seconds": 600}})
 
         def limits_of(cluster):
@@ -184,6 +188,7 @@ class GeneratedClient(unittest.TestCase):
         self.assertEqual(limits_of(array), {(2, 600)})
         own = submit("0", 1, {"options": {"time_limit_seconds": 70}}, time_limit_seconds=80)
         self.assertEqual(limits_of(own), {(0, 70)})
+        self.assertEqual(limits_of(submit("0", 1, {"reset": [54]}, time_limit_seconds=80)), {(0, 0)})
 
         queue.RemoveJobs(batch.JobActionRequest(selection={"clusters": [blocker]}), timeout=TIMEOUT)
         self.assertEqual(wait(array), 0)

@@ -82,10 +82,7 @@ impl Autoclusters {
         if cluster.needs_autocluster(proc)
             || charge.is_some()
             || edits.is_some_and(|edits| {
-                edits.requirements.is_some()
-                    || edits.rank.is_some()
-                    || edits.resources.is_some()
-                    || edits.limits.is_some()
+                edits.resources.is_some() || super::job::has_constraints(edits)
             })
         {
             let submitted = cluster.spec(proc);

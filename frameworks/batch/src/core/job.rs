@@ -203,13 +203,6 @@ impl JobCluster {
 
     /// Whether job `proc` has requirements, a rank, concurrency limits or custom resources.
     pub fn needs_autocluster(&self, proc: u32) -> bool {
-        let has_constraints = |spec: &JobSpec| {
-            let shares = spec.limits.is_some()
-                || spec.max_running.is_some()
-                || job_options::of(spec).array_throttle.is_some()
-                || spec::custom_resources(spec).next().is_some();
-            spec.requirements.is_some() || spec.rank.is_some() || shares
-        };
         self.partition.is_some()
             || crate::internal::project::is_in(&self.template)
             || has_constraints(&self.template)
@@ -643,4 +636,13 @@ pub(super) fn text_attribute(spec: &JobSpec, name: &str) -> Option<String> {
         Ok(AdExpression::Literal(AdValue::Text(text))) => Some(text.to_string()),
         _ => None,
     }
+}
+
+/// Whether a template, a job's changes or its edits restrict where or when it may run.
+pub(super) fn has_constraints(spec: &JobSpec) -> bool {
+    spec.requirements.is_some()
+        || spec.rank.is_some()
+        || spec.limits.is_some()
+        || job_options::throttle(spec).is_some()
+        || spec::custom_resources(spec).next().is_some()
 }

@@ -279,7 +279,9 @@ pub(super) fn check_cluster(cluster: &ClusterSubmission) -> Result<(), JobSpecEr
         .filter_map(|proc_range| proc_range.changes.as_ref());
     let patterns = cluster.tables.iter().flat_map(|table| &table.patterns);
     changes.chain(patterns).try_for_each(|changes| {
-        if let Some(name) = job_options::misplaced(changes, template) {
+        if let Some(name) = job_options::misplaced(changes, template)
+            .or_else(|| job_options::ineffective_change(changes, template))
+        {
             return Err(JobSpecError::InvalidOption { name });
         }
         check_spec(changes)?;
@@ -312,6 +314,16 @@ fn check_options(cluster: &ClusterSubmission, n_jobs: u64) -> Result<(), JobSpec
         (
             SLURM_JOB,
             options.slurm.is_none() || is_uniform && template.container.is_none(),
+        ),
+        (
+            job_options::SLURM_NODES,
+            options.node_sizing.is_none_or(|it| {
+                options.slurm.is_some() && (1..=it.nodes_max).contains(&it.nodes_min)
+            }),
+        ),
+        (
+            job_options::CONTAINER_WORKDIR,
+            options.container_workdir.is_none() || template.container.is_some() || !is_uniform,
         ),
     ];
     match checks.iter().find(|(_, is_valid)| !is_valid) {
@@ -373,7 +385,12 @@ fn check_nodes(spec: &JobSpec) -> Result<(), JobSpecError> {
         .nodes
         .iter()
         .filter_map(|nodes| nodes.changes.as_ref());
-    changes.try_for_each(|changes| check_spec(changes).and_then(|()| check_length(changes, spec)))
+    changes.try_for_each(|changes| {
+        if let Some(name) = job_options::misplaced(changes, spec) {
+            return Err(JobSpecError::InvalidOption { name });
+        }
+        check_spec(changes).and_then(|()| check_length(changes, spec))
+    })
 }
 
 pub(super) fn check_spec(spec: &JobSpec) -> Result<(), JobSpecError> {

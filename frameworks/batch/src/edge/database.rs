@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use allotment_files::internal::{FileMode, Verdict, repair_from_spare, replace};
 use allotment_framework_sdk::default_role::{self, DefaultRole};
 use allotment_framework_sdk::runtime::replication::{DirectoryLayout, ReplicatedDirectory};
 use allotment_framework_sdk::runtime::{Storage, StorageContext, StorageError};
@@ -88,6 +89,7 @@ impl Storage for QueueDatabase {
             QueueStore::persist_cluster_id(path, &cluster).map_err(|error| anyhow!("{error}"))?;
         }
         choose_role(path, context.role, &durable).with_context(unusable)?;
+        repair_settings(path);
         let reader = store.reader();
         let store = Some(store);
         Ok((Self { store, reader }, durable))
@@ -140,8 +142,52 @@ fn choose_role(directory: &Path, role: &DefaultRole, durable: &StoredQueue) -> s
         .transpose()?;
     let is_new = durable.framework.is_none() && durable.next_cluster <= 1;
     if let Some(name) = role.choose(stored.as_deref(), is_new) {
-        std::fs::write(&file, name)?;
-        std::fs::File::open(&file)?.sync_all()?;
+        replace(&file, &name, FileMode::Umask)?;
     }
     Ok(())
+}
+
+/// Restores the one-word files beside the database from their spare copies, or updates those.
+pub(super) fn repair_settings(directory: &Path) {
+    let verify = |found: &[u8], spare: Option<&[u8]>| {
+        let (word, spare) = (found.trim_ascii(), spare.unwrap_or_default().trim_ascii());
+        match word.is_empty() && !spare.is_empty() || !word.iter().all(u8::is_ascii_graphic) {
+            true => Verdict::Invalid,
+            false => Verdict::Plausible,
+        }
+    };
+    for path in ["name", "cluster", default_role::KEY].map(|name| directory.join(name)) {
+        match repair_from_spare(&path, verify) {
+            Ok(false) => {}
+            Ok(true) => {
+                let path = path.display();
+                tracing::warn!("{path} was damaged, and was restored from its spare copy");
+            }
+            Err(error) => tracing::warn!(%error, "cannot check a file against its spare copy"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+
+    use super::*;
+
+    #[test]
+    fn a_damaged_setting_is_restored() {
+        let directory = tempfile::tempdir().unwrap();
+        for name in ["name", "cluster", default_role::KEY] {
+            let path = directory.path().join(name);
+            fs::write(&path, "batch").unwrap();
+            for damaged in ["", "baach", "\0\0\0\0\0"] {
+                repair_settings(directory.path());
+                let written = fs::metadata(&path).unwrap().modified().unwrap();
+                fs::write(&path, damaged).unwrap();
+                File::open(&path).unwrap().set_modified(written).unwrap();
+                repair_settings(directory.path());
+                assert_eq!(fs::read_to_string(&path).unwrap(), "batch");
+            }
+        }
+    }
 }

@@ -67,6 +67,7 @@ pub fn start_with_spool_limit(
         let directory =
             ReplicatedDirectory::open(&config.data_dir, database::LAYOUT, config.is_replica)
                 .map_err(|error| StartError::Framework(error.into()))?;
+        database::repair_settings(&config.data_dir);
         let name = QueueStore::name(&config.data_dir).map_err(|error| {
             let directory = config.data_dir.display();
             StartError::Framework(anyhow!(

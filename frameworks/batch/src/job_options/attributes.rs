@@ -138,9 +138,16 @@ pub(crate) fn advice(name: &str) -> &'static str {
             "set `array_indices` in the template at submission, with one index for each job, such \
              as 1-3,7, and give the jobs no changes of their own"
         }
-        ARRAY_THROTTLE => "set `array_throttle` to 1 or more",
+        ARRAY_THROTTLE => "set `array_throttle` to 1 or more, in the template or in an edit",
         DEPENDENCIES => "set `dependencies` in the template at submission, such as afterok:12",
-        SLURM_MAIL => "set `mail` in the template at submission, with sbatch's types, such as END",
+        SLURM_MAIL => {
+            "set `mail` in the template at submission, with recipients in `to`, and single types \
+             such as BEGIN, END and FAIL"
+        }
+        SLURM_NODES => {
+            "set `node_sizing` beside `slurm` in the template, with `nodes_min` from 1 to `nodes_max`"
+        }
+        CONTAINER_WORKDIR => "set `container_workdir` only for a job with a `container`",
         TIME_LIMIT => "set `time_limit_seconds`, with 0 for no limit",
         _ => "set it in the template at submission, in `options`; job_options.proto has the fields",
     }

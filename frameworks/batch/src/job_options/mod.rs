@@ -119,3 +119,16 @@ pub(crate) fn misplaced(changes: &JobSpec, template: &JobSpec) -> Option<&'stati
     let mut of_cluster = OPTION_ATTRIBUTES.iter().filter(|it| !it.is_per_job());
     of_cluster.find(differs).map(|option| option.name)
 }
+
+/// The first option in a submitted job's `changes` that could not take effect there.
+pub(crate) fn ineffective_change(changes: &JobSpec, template: &JobSpec) -> Option<&'static str> {
+    let (own, common) = (of(changes), of(template));
+    // A throttle counts the jobs that have it, so one job cannot introduce it.
+    if own.array_throttle.is_some() && throttle(template).is_none() {
+        return Some(ARRAY_THROTTLE);
+    }
+    let has_image = changes.container.is_some() || template.container.is_some();
+    let is_own =
+        own.container_workdir.is_some() && own.container_workdir != common.container_workdir;
+    (is_own && !has_image).then_some(CONTAINER_WORKDIR)
+}

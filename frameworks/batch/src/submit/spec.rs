@@ -6,12 +6,14 @@ use allotment_types::gpus::is_fraction;
 
 /// The number in `reset` of `policies` and `options`, which change as one field.
 const POLICIES_AND_OPTIONS: u32 = 28;
+/// The number of `options` itself.
+const OPTIONS: u32 = 54;
 
 /// Whether these changes replace the policies and the options of their template.
 pub(crate) fn replaces_options(changes: &JobSpec) -> bool {
     changes.policies.is_some()
         || changes.options.is_some()
-        || changes.reset.contains(&POLICIES_AND_OPTIONS)
+        || (changes.reset.iter()).any(|number| [POLICIES_AND_OPTIONS, OPTIONS].contains(number))
 }
 
 macro_rules! fields {

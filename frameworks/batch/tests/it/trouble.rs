@@ -401,3 +401,25 @@ fn a_restart_of_the_queue_does_not_become_the_start_of_a_running_job() {
     let started = queue.core.show(key(1, 0)).unwrap().started_at.unwrap();
     assert!((started - launched.as_secs_f64()).abs() < 0.5, "{started}");
 }
+
+#[test]
+fn an_edit_can_give_a_cluster_its_first_throttle() {
+    let mut throttled = JobSpec::default();
+    allotment_batch::internal::job_options::of_mut(&mut throttled).array_throttle = Some(1);
+    let limited = JobSpec {
+        max_running: Some(1),
+        ..JobSpec::default()
+    };
+    for changes in [throttled, limited] {
+        let mut queue = TestQueue::new();
+        queue.submit(spec(), 3).step(QueueInput::Edit {
+            ticket: 1,
+            selection: JobSelection {
+                clusters: vec![1],
+                ..Default::default()
+            },
+            changes: Box::new(changes),
+        });
+        assert_eq!(queue.offer("cpus:4; mem:4096").len(), 1);
+    }
+}
