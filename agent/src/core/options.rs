@@ -29,6 +29,8 @@ pub(super) enum OptionError {
     },
     #[error("the option {0} without a lifecycle; launch it in a group, and set its `lifecycle`")]
     NeedsLifecycle(&'static str),
+    #[error("the option exit_message_from_log without exit_message_path; set both")]
+    NeedsExitMessagePath,
 }
 
 fn read(task: &mesos::TaskInfo) -> Result<TaskOptions, OptionError> {
@@ -43,6 +45,9 @@ fn read(task: &mesos::TaskInfo) -> Result<TaskOptions, OptionError> {
     // A field wins over its label.
     let mut options = task_labels::read(task)?;
     (options.merge(&*sent.encode_to_vec())).map_err(TaskOptionsError::Malformed)?;
+    if sent.exit_message_from_log() && options.exit_message_path.is_none() {
+        return Err(OptionError::NeedsExitMessagePath);
+    }
     Ok(options)
 }
 

@@ -1,5 +1,6 @@
 //! `TaskOptions`, as a message in `data` and as labels.
 
+use allotment_agent::internal::core::Record;
 use allotment_proto::groups::OOM_SCORE_ADJ;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::task_options::{StdinPipe, TaskOptions};
@@ -82,4 +83,25 @@ fn an_option_that_would_have_no_effect_fails_the_launch() {
     let status = agent.update("t", TaskState::TaskError);
     let expected = "the option stdin without a lifecycle";
     assert!(status.message().contains(expected), "{status:?}");
+}
+
+#[test]
+fn a_rejected_task_is_still_reported_after_a_restart_of_the_agent() {
+    let (mut task, mut options) = (restarting(), TaskOptions::default());
+    options.exit_message_from_log = Some(true);
+    options.attach(&mut task);
+    let mut g = GroupFixture::of(vec![task]);
+    g.acknowledges = false;
+    assert!(g.status("t").message().contains("exit_message_path"));
+    g.agent_restarts();
+    assert_eq!(g.status("t").state(), TaskState::TaskError);
+    assert_eq!(
+        g.agent
+            .core
+            .snapshot()
+            .iter()
+            .filter(|it| matches!(it, Record::Task(_)))
+            .count(),
+        1
+    );
 }
