@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use allotment_files::internal::{FileMode, replace, replace_with_spare};
+use allotment_files::internal::replace_with_spare;
 use allotment_raft::store::{
     DiskDirectory, InitialRaftState, RaftStore, RaftStoreError, RecoveredRaftState, StoreExtent,
 };
@@ -436,14 +436,9 @@ impl MasterDataDir {
         }
         if stored.as_ref().is_none_or(|stored| stored.trim() != secret) {
             if let Some(stored) = stored {
-                // It may be the last copy that decrypts the registry.
-                let kept = file.with_extension("old");
-                replace(&kept, stored.as_bytes(), FileMode::Private).map_err(|source| {
-                    let folder = self.path.clone();
-                    RegistryError::Folder { folder, source }
-                })?;
-                let kept = kept.display();
-                tracing::warn!("the given secret replaces the stored one, which is kept in {kept}");
+                let kept = super::spare_copy::keep_earlier(&file, stored.as_bytes());
+                let folder = self.path.clone();
+                kept.map_err(|source| RegistryError::Folder { folder, source })?;
             }
             self.write(SECRET_FILE, &secret)?;
         }

@@ -1,17 +1,17 @@
 //! The spare copies of what a master needs to rejoin after damage: its identity, the secret, its
 //! credentials and the other masters' addresses. It blocks.
 
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use allotment_client::disk::repair_credentials;
 use allotment_files::internal::{
-    Verdict, read_spare, repair_from_spare, replace_with_spare, replaced_path,
+    FileMode, Verdict, read_spare, repair_from_spare, replace, replace_with_spare, replaced_path,
     upgrade_master_spare, write_spare,
 };
 use tracing::warn;
 
-use super::data_dir::{IDENTITY_FILE, MemberIdentity, SECRET_FILE, is_valid_secret};
+use super::data_dir::{IDENTITY_FILE, LOG_DIRECTORY, MemberIdentity, SECRET_FILE, is_valid_secret};
 
 /// The other masters' addresses, one on each line. Their original is the log.
 const MASTERS_SPARE: &str = "masters.spare";
@@ -26,13 +26,22 @@ pub(super) fn repair(directory: &Path) -> Vec<&'static str> {
             warn!(error, name, "cannot check a file against its spare copy");
         }
     };
-    match upgrade_master_spare(directory, &directory.join(MASTERS_SPARE)) {
+    // The spares of a later version may have survived a rollback, and the conversion replaces them.
+    let upgraded = keep_edited(directory)
+        .and_then(|()| upgrade_master_spare(directory, &directory.join(MASTERS_SPARE)))
+        .and_then(|()| keep_edited(directory));
+    match upgraded {
         Ok(()) => {
-            let identity = repair_from_spare(&directory.join(IDENTITY_FILE), verify_identity);
-            record(IDENTITY_FILE, identity.map_err(io::Error::other));
-            record(SECRET_FILE, repair_secret(directory));
+            let has_log = directory.join(LOG_DIRECTORY).exists();
+            let identity = directory.join(IDENTITY_FILE);
+            record(
+                IDENTITY_FILE,
+                repair_file(&identity, has_log, verify_identity),
+            );
+            let secret = directory.join(SECRET_FILE);
+            record(SECRET_FILE, repair_file(&secret, true, verify_secret));
         }
-        Err(error) => warn!(%error, "cannot convert the spare copy of an earlier version"),
+        Err(error) => warn!(%error, "cannot update the spare copies"),
     }
     for name in [
         super::CERTIFICATE_FILE,
@@ -52,15 +61,59 @@ pub(super) fn repair(directory: &Path) -> Vec<&'static str> {
     repaired
 }
 
-/// Unlike other files, a missing secret is restored too, because nothing else decrypts the registry.
-fn repair_secret(directory: &Path) -> io::Result<bool> {
-    let path = directory.join(SECRET_FILE);
-    if !path.try_exists()?
-        && let Some(spare) = read_spare(&path.with_extension("spare"))
+type Verify = fn(&[u8], Option<&[u8]>) -> Verdict;
+
+/// Unlike other files, a missing one is restored too if the registry is useless without it.
+fn repair_file(path: &Path, is_needed: bool, verify: Verify) -> io::Result<bool> {
+    if is_needed
+        && !path.try_exists()?
+        && let Some(spare) = spare_of(path)
     {
-        return replace_with_spare(&path, &spare).map(|()| true);
+        return replace_with_spare(path, &spare).map(|()| true);
     }
-    repair_from_spare(&path, verify_secret).map_err(io::Error::other)
+    repair_from_spare(path, verify).map_err(io::Error::other)
+}
+
+fn spare_of(path: &Path) -> Option<Vec<u8>> {
+    read_spare(&path.with_added_extension("spare"))
+}
+
+/// Keeps what the identity and the secret held before an edit, which their spares will follow.
+fn keep_edited(directory: &Path) -> io::Result<()> {
+    let files: [(_, Verify); 2] = [
+        (IDENTITY_FILE, verify_identity),
+        (SECRET_FILE, verify_secret),
+    ];
+    for (name, verify) in files {
+        let path = directory.join(name);
+        if let (Ok(found), Some(spare)) = (fs::read(&path), spare_of(&path))
+            && found.trim_ascii() != spare.trim_ascii()
+            && verify(&found, Some(&spare)) != Verdict::Invalid
+        {
+            keep_earlier(&path, &spare)?;
+        }
+    }
+    Ok(())
+}
+
+/// Stores the earlier contents of a file as `NAME.old.N`. It overwrites none, because any of them
+/// may be the last copy of what the registry needs.
+pub(super) fn keep_earlier(path: &Path, contents: &[u8]) -> io::Result<()> {
+    for number in 1_u32.. {
+        let kept = path.with_added_extension(format!("old.{number}"));
+        match fs::read(&kept) {
+            Ok(other) if other.trim_ascii() == contents.trim_ascii() => break,
+            Ok(_) => {}
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                replace(&kept, contents, FileMode::Private)?;
+                let (kept, path) = (kept.display(), path.display());
+                warn!("{path} has changed; its earlier contents are in {kept}");
+                break;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 fn verify_identity(found: &[u8], _spare: Option<&[u8]>) -> Verdict {
@@ -98,7 +151,7 @@ pub(super) fn other_masters(directory: &Path) -> Option<Vec<String>> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs::{self, File};
+    use std::fs::File;
     use std::time::{Duration, UNIX_EPOCH};
 
     use super::*;
@@ -144,6 +197,39 @@ mod tests {
         fs::remove_file(&file).unwrap();
         assert_eq!(repair(directory.path()), [SECRET_FILE]);
         assert_eq!(fs::read_to_string(&file).unwrap(), SECRET);
+    }
+
+    #[test]
+    fn no_edit_discards_an_earlier_secret() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join(SECRET_FILE);
+        let secrets = [SECRET, "z123456789abcdefghij\n", "another-wrong-secret\n"];
+        for (second, secret) in (1..).zip(secrets) {
+            fs::write(&file, secret).unwrap();
+            let time = UNIX_EPOCH + Duration::from_secs(second);
+            File::open(&file).unwrap().set_modified(time).unwrap();
+            assert!(repair(directory.path()).is_empty());
+        }
+        let kept = ["secret.old.1", "secret.old.2", "secret"];
+        let kept = kept.map(|name| fs::read_to_string(directory.path().join(name)).unwrap());
+        assert_eq!(kept, secrets);
+    }
+
+    #[test]
+    fn a_deleted_identity_is_restored_only_beside_a_log() {
+        let directory = tempfile::tempdir().unwrap();
+        let (file, log) = [IDENTITY_FILE, LOG_DIRECTORY]
+            .map(|it| directory.path().join(it))
+            .into();
+        let identity = serde_json::to_vec(&MemberIdentity::new("c", 7, [])).unwrap();
+        replace_with_spare(&file, &identity).unwrap();
+        fs::create_dir(&log).unwrap();
+        fs::remove_file(&file).unwrap();
+        assert_eq!(repair(directory.path()), [IDENTITY_FILE]);
+        assert_eq!(fs::read(&file).unwrap(), identity);
+        fs::remove_dir(&log).unwrap();
+        fs::remove_file(&file).unwrap();
+        assert!(repair(directory.path()).is_empty() && !file.exists());
     }
 
     #[test]

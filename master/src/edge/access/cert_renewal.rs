@@ -42,7 +42,8 @@ pub(in crate::edge) enum ClusterKeyError {
     NoCa,
     #[error(
         "cannot decrypt the CA's key, because this master's `secret` is missing or wrong; restart \
-         it with --secret-file and the `secret` of another master or of a backup"
+         it with --secret-file and a `secret.old.N` in its data directory, or the `secret` of \
+         another master or of a backup"
     )]
     WrongSecret,
     #[error(transparent)]
