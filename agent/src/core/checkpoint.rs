@@ -358,6 +358,8 @@ fn task_host(
             group,
             parent,
         }),
+        // A rejected task never joined its group.
+        (true, None, None) => Ok(TaskHost::CommandExecutor),
         (true, ..) => Err(CheckpointRecordError::TaskWithoutGroup {
             task: task.task_id.value.clone(),
         }),

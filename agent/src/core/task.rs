@@ -194,8 +194,6 @@ impl AgentTask {
         random: &mut AgentRandom,
     ) -> Self {
         let mut task = Self::starting(agent, framework, info, container, Resources::EMPTY);
-        // It never joined a group, and a checkpoint with such an executor would need one.
-        (task.info.executor).take_if(|executor| super::executor::is_default(executor));
         task.phase = AgentTaskPhase::Ended;
         task.rejected = true;
         let mut status = task.status(now, rejection.state, random);

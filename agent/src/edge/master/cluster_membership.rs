@@ -38,9 +38,10 @@ fn is_valid(id: &[u8]) -> bool {
     !id.is_empty() && id.iter().all(u8::is_ascii_graphic)
 }
 
-fn verify(found: &[u8], _spare: Option<&[u8]>) -> Verdict {
-    // A file that has lost its end has no newline.
-    match found.ends_with(b"\n") && is_valid(found.trim_ascii()) {
+fn verify(found: &[u8], spare: Option<&[u8]>) -> Verdict {
+    // All ids have the same length.
+    let id = found.trim_ascii();
+    match is_valid(id) && spare.is_none_or(|it| it.trim_ascii().len() == id.len()) {
         true => Verdict::Plausible,
         false => Verdict::Invalid,
     }

@@ -149,14 +149,20 @@ fn choose_role(directory: &Path, role: &DefaultRole, durable: &StoredQueue) -> s
 
 /// Restores the one-word files beside the database from their spare copies, or updates those.
 pub(super) fn repair_settings(directory: &Path) {
-    let verify = |found: &[u8], spare: Option<&[u8]>| {
-        let (word, spare) = (found.trim_ascii(), spare.unwrap_or_default().trim_ascii());
-        match word.is_empty() && !spare.is_empty() || !word.iter().all(u8::is_ascii_graphic) {
-            true => Verdict::Invalid,
-            false => Verdict::Plausible,
-        }
-    };
-    for path in ["name", "cluster", default_role::KEY].map(|name| directory.join(name)) {
+    for name in ["name", "cluster", default_role::KEY] {
+        let path = directory.join(name);
+        let verify = |found: &[u8], spare: Option<&[u8]>| {
+            let word = found.trim_ascii();
+            let is_whole = spare.is_none_or(|spare| match name {
+                // All cluster ids have the same length.
+                "cluster" => word.len() == spare.trim_ascii().len(),
+                _ => !word.is_empty(),
+            });
+            match is_whole && word.iter().all(u8::is_ascii_graphic) {
+                true => Verdict::Plausible,
+                false => Verdict::Invalid,
+            }
+        };
         match repair_from_spare(&path, verify) {
             Ok(false) => {}
             Ok(true) => {
