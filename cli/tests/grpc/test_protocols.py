@@ -149,7 +149,12 @@ class GeneratedClient(unittest.TestCase):
 
         blocker = submit("999", 1)
         array = submit("0", 3, array_indices="2-6:2", array_throttle=1, dependencies=f"afternotok:{blocker}")
-        listed = queue.ListJobs(batch.ListJobsRequest(selection={"clusters": [array]}, whole=True), timeout=TIMEOUT)
+        request = batch.ListJobsRequest(selection={"clusters": [array]}, whole=True)
+        # A client of 0.3.0 would send the unknown field back with its changed policies.
+        released = queue.ListJobs(request, timeout=TIMEOUT).jobs[0].spec
+        self.assertFalse(released.HasField("options"))
+        self.assertIn(("ArrayThrottle", "1"), [(it.name, it.value) for it in released.policies.items])
+        listed = queue.ListJobs(request, timeout=TIMEOUT, metadata=[("allot-job-format", "2")])
         self.assertEqual([(job.proc, job.state) for job in listed.jobs], [(2, "idle"), (4, "idle"), (6, "idle")])
         self.assertEqual(listed.jobs[0].spec.options.array_throttle, 1)
 
@@ -178,6 +183,7 @@ class GeneratedClient(unittest.TestCase):
         self.assertRaisesRegex(grpc.RpcError, "ContainerWorkdir", submit, "0", 1, container_workdir="/usr")
         self.assertRaisesRegex(grpc.RpcError, "ContainerWorkdir", submit, "0", 1, {"options": {"container_workdir": "/"}})
         self.assertRaisesRegex(grpc.RpcError, "ArrayThrottle", submit, "0", 2, {"options": {"array_throttle": 1}})
+        edit({"policies": released.policies})
         edit({"options": {"array_throttle": 2, "time_limit_seconds": 600}})
 
         def limits_of(cluster):
@@ -186,9 +192,9 @@ class GeneratedClient(unittest.TestCase):
             return {(it.throttle, it.time_limit) for page in pages for it in page.clusters}
 
         self.assertEqual(limits_of(array), {(2, 600)})
-        own = submit("0", 1, {"options": {"time_limit_seconds": 70}}, time_limit_seconds=80)
+        own = submit("0", 1, {"hold": True, "options": {"time_limit_seconds": 70}}, time_limit_seconds=80)
         self.assertEqual(limits_of(own), {(0, 70)})
-        self.assertEqual(limits_of(submit("0", 1, {"reset": [54]}, time_limit_seconds=80)), {(0, 0)})
+        self.assertEqual(limits_of(submit("0", 1, {"hold": True, "reset": [54]}, time_limit_seconds=80)), {(0, 0)})
 
         queue.RemoveJobs(batch.JobActionRequest(selection={"clusters": [blocker]}), timeout=TIMEOUT)
         self.assertEqual(wait(array), 0)

@@ -2,7 +2,7 @@
 //!
 //! Whatever is sent or stored has both forms, so that an older client, queue or replica reads it
 //! rightly. Whatever is received or loaded has only the fields. [`TranslatingCodec`] does this for
-//! calls, and the store for records.
+//! calls, and the store for records. Only a listed job has [one form](ListingForm) by default.
 
 use std::marker::PhantomData;
 
@@ -16,7 +16,7 @@ use crate::internal::core::factory::StoredFactory;
 use crate::internal::core::record::{StoredCluster, StoredEnd, StoredJob};
 use crate::internal::core::schedules::StoredSchedule;
 use crate::internal::job_options::attributes::{OPTION_ATTRIBUTES, TIME_LIMIT};
-use crate::internal::job_options::merge;
+use crate::internal::job_options::{self, merge};
 
 /// A message that may contain descriptions of jobs.
 pub(crate) trait OldForm {
@@ -40,6 +40,47 @@ fn add_policies(spec: &mut JobSpec) {
             policies.retain(|policy| policy.name != name);
             policies.push(JobVariable { name, value });
         }
+    }
+}
+
+/// The form of the options that the caller of a listing reads.
+///
+/// A client that was generated for 0.3.0 keeps an unknown field, and sends it back with a changed
+/// copy of the job. The field would then override its changes, so a caller has to ask for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ListingForm {
+    Policies,
+    Both,
+}
+
+impl ListingForm {
+    pub(crate) fn of<T>(request: &tonic::Request<T>) -> Self {
+        match request.metadata().get("allot-job-format") {
+            Some(format) if format == "2" => Self::Both,
+            _ => Self::Policies,
+        }
+    }
+
+    pub(crate) fn apply(self, listed: &mut impl OldForm) {
+        if self == Self::Policies {
+            listed.for_each_spec(replace_with_policies);
+        }
+    }
+}
+
+/// The field stays if it has an option that no policy can express.
+fn replace_with_policies(spec: &mut JobSpec) {
+    if spec.options.is_none() {
+        return;
+    }
+    add_policies(spec);
+    let mut lifted = JobSpec {
+        policies: spec.policies.clone(),
+        ..JobSpec::default()
+    };
+    lift_policies(&mut lifted);
+    if job_options::of(&lifted) == job_options::of(spec) {
+        spec.options = None;
     }
 }
 
@@ -77,7 +118,7 @@ impl OldForm for allot::EditJobsRequest {
         self.changes.add_old_form();
         let seconds = (self.changes.options.as_ref()).and_then(|it| it.time_limit_seconds);
         if let Some(seconds) = seconds {
-            crate::internal::job_options::set_policy(&mut self.changes, TIME_LIMIT, seconds);
+            job_options::set_policy(&mut self.changes, TIME_LIMIT, seconds);
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Changes to the description of submitted jobs. They apply from the next run on.
 
+use std::collections::BTreeSet;
+
 use allotment_proto::internal::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
 use prost::Message as _;
 
@@ -9,6 +11,7 @@ use super::job::{BatchJobState, JobKey};
 use super::plugins::scheme;
 use super::submit::{check_length, check_spec};
 use super::{QueueCore, QueueRejection, QueueReply, QueueTicket};
+use crate::internal::job_options;
 use crate::internal::submit::{edit, spec};
 
 /// The most bytes of edits that one job accumulates.
@@ -33,9 +36,7 @@ pub(crate) fn merge_changes(before: &JobSpec, changes: &JobSpec) -> JobSpec {
         attributes: merge(&before.attributes, &changes.attributes),
         policies: merge(&before.policies, &changes.policies),
         options: match (before.options.clone(), changes.options.clone()) {
-            (Some(old), Some(new)) => {
-                Some(Box::new(crate::internal::job_options::merge(*old, *new)))
-            }
+            (Some(old), Some(new)) => Some(Box::new(job_options::merge(*old, *new))),
             (old, new) => old.or(new),
         },
         ..spec::overlay(before, changes)
@@ -128,9 +129,6 @@ pub(super) fn validate_changes(changes: JobSpec) -> Result<JobSpec, InvalidQueue
     if uneditable != JobSpec::default() || changes == JobSpec::default() {
         return Err(InvalidQueueRequest::NotEditable);
     }
-    if let Some(name) = crate::internal::job_options::misplaced(&changes, &JobSpec::default()) {
-        return Err(JobSpecError::InvalidOption { name }.into());
-    }
     let base = JobSpec {
         initial_dir: Some("/".to_owned()),
         ..JobSpec::default()
@@ -159,6 +157,7 @@ impl QueueCore {
     ) -> Result<QueueReply, QueueRejection> {
         let changes = validate_changes(changes).map_err(QueueRejection::Invalid)?;
         let keys = self.select(selection)?;
+        self.check_fixed_options(selection, &keys, &changes)?;
         self.check_effect(&keys, &changes)?;
         self.check_edited_run_time(&keys, &changes)
             .map_err(|error| QueueRejection::Invalid(error.into()))?;
@@ -196,6 +195,24 @@ impl QueueCore {
         clusters.retain(|id| self.remote.clusters.contains(id));
         clusters.into_iter().for_each(|id| self.update_parking(id));
         Ok(QueueReply::Acted { changed, unchanged })
+    }
+
+    /// An edit may repeat the options that are fixed at submission, but not change them.
+    fn check_fixed_options(
+        &self,
+        selection: &JobSelection,
+        keys: &BTreeSet<JobKey>,
+        changes: &JobSpec,
+    ) -> Result<(), QueueRejection> {
+        let mut ids: BTreeSet<u32> = keys.iter().map(|key| key.cluster).collect();
+        ids.extend(self.whole_clusters(selection));
+        let mut clusters = ids.iter().filter_map(|id| self.clusters.get(id));
+        match clusters.find_map(|it| job_options::misplaced(changes, &it.template)) {
+            Some(name) => Err(QueueRejection::Invalid(
+                JobSpecError::InvalidOption { name }.into(),
+            )),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn edit(&mut self, key: JobKey, changes: &JobSpec) -> bool {

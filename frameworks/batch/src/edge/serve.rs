@@ -34,6 +34,7 @@ use crate::internal::core::{
 use crate::internal::protocol::{self, DEFERRED_HEADER, Relocation};
 use crate::internal::store::{HistoryJob, HistoryReader, QueueStoreError};
 use crate::local_files::LocalFiles;
+use crate::old_form::ListingForm;
 use crate::wire::batch_server::Batch;
 
 /// The maximum number of jobs in one response.
@@ -402,6 +403,7 @@ impl Batch for QueueServer {
     ) -> Result<Response<allot::ListJobsResponse>, Status> {
         let caller = self.authenticate(&request).await?;
         caller.check_permission(Right::View)?;
+        let form = ListingForm::of(&request);
         let request = request.into_inner();
         if let Some(bad) = request
             .states
@@ -423,6 +425,7 @@ impl Batch for QueueServer {
             })
             .await?;
         caller.redact(&mut jobs, with_details);
+        form.apply(&mut jobs);
         Ok(Response::new(allot::ListJobsResponse { jobs, more }))
     }
 
@@ -445,6 +448,7 @@ impl Batch for QueueServer {
     ) -> Result<Response<allot::ListHistoryResponse>, Status> {
         let caller = self.authenticate(&request).await?;
         caller.check_permission(Right::View)?;
+        let form = ListingForm::of(&request);
         let request = request.into_inner();
         let (limit, with_details) = (page_size(request.limit), request.whole());
         let (history, more) = self
@@ -455,6 +459,7 @@ impl Batch for QueueServer {
             .map(|history| self.history_view(history))
             .collect();
         caller.redact(&mut jobs, with_details);
+        form.apply(&mut jobs);
         Ok(Response::new(allot::ListHistoryResponse {
             next_since: history.first().map(|first| first.end.sequence + 1),
             next_before: history.last().map(|last| last.end.sequence),
