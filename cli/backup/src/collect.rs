@@ -68,9 +68,14 @@ impl PartCollector<'_> {
         self.copy_kubernetes().await?;
         let leader = self.copy_registry().await?;
         let to = self.staging.join(BackupPartKind::Keys.path(""));
-        // A master without a CA, secrets or peers has no secret.
-        if copy_master_file(ctx, &leader, "secret", &to).await? > 0 {
-            self.record(BackupPartKind::Keys, "", Ok(()))?;
+        match copy_master_file(ctx, &leader, "secret", &to).await {
+            // A master without a CA, secrets or peers has no secret.
+            Ok(0) => {}
+            Err(error @ BackupError::OldMaster { .. }) => return Err(error),
+            copied => {
+                let copied = copied.map(drop).map_err(Into::into);
+                self.record(BackupPartKind::Keys, "", copied)?;
+            }
         }
         if !self.manifest.secured {
             return Ok(());

@@ -173,12 +173,18 @@ fn a_backup_has_the_secret_that_decrypts_the_registry_or_fails() {
     fs::remove_file(secret_file.with_extension("spare")).unwrap();
     cluster.restart_first_master();
     let useless = path("useless");
-    for command in [&["backup", text(&useless), "--allow-missing"][..], &set] {
+    for command in [&["backup", text(&useless)][..], &set] {
         let failed = cluster.by_admin(command);
         let is_explained = failed.stderr.contains("`secret` is missing or wrong");
         assert!(failed.code != 0 && is_explained, "{failed:?}");
     }
     assert!(!useless.exists());
+    // The other parts are still worth saving.
+    let partial = ["backup", text(&useless), "--allow-missing"];
+    cluster.by_admin(&partial).ok();
+    let verified = allot(&["backup", "--verify", text(&useless)]);
+    let is_explained = verified.stderr.contains("lacks the masters' secret");
+    assert!(verified.code != 0 && is_explained, "{verified:?}");
 }
 
 #[test]

@@ -164,13 +164,12 @@ class GeneratedClient(unittest.TestCase):
         self.assertEqual((summary.array, summary.throttle), ("2-6:2", 1))
         self.assertEqual([row.cause for row in summary.rows], [summaries.WAIT_CAUSE_DEPENDENCY])
 
-        # Whatever would have no effect, or would never run, is rejected.
+        # Whatever would have no effect is rejected.
         def edit(changes):
             queue.EditJobs(batch.EditJobsRequest(selection={"clusters": [array]}, changes=changes), timeout=TIMEOUT)
 
         for name, changes in [
             ("ArrayIndices", {"options": {"array_indices": "5"}}),
-            ("ArrayThrottle", {"options": {"array_throttle": 0}}),
             ("ArrayThrottle", {"policies": {"items": [{"name": "arraythrottle", "value": "1"}]}}),
             ("Dependencies", {"options": {"dependencies": f"afterok:{blocker}"}}),
             ("Dependencies", {"policies": {"items": [{"name": "Dependencies", "value": '"singleton"'}]}}),
@@ -184,6 +183,8 @@ class GeneratedClient(unittest.TestCase):
         self.assertRaisesRegex(grpc.RpcError, "ContainerWorkdir", submit, "0", 1, {"options": {"container_workdir": "/"}})
         self.assertRaisesRegex(grpc.RpcError, "ArrayThrottle", submit, "0", 2, {"options": {"array_throttle": 1}})
         edit({"policies": released.policies})
+        # As in 0.3.0, this pauses the array.
+        edit({"options": {"array_throttle": 0}})
         edit({"options": {"array_throttle": 2, "time_limit_seconds": 600}})
 
         def limits_of(cluster):

@@ -20,7 +20,9 @@ pub(super) fn repair_small_files(directory: &Path, disk: &DiskMonitor) {
     let repaired = spare_copy::repair(directory);
     if !repaired.is_empty() {
         let names = repaired.join(" and ");
-        disk.report_repaired(&format!("{names} differed from the spare copy"));
+        disk.report_repaired(&format!(
+            "{names} was missing or differed from the spare copy"
+        ));
     }
 }
 

@@ -39,7 +39,7 @@ pub(super) fn repair(directory: &Path) -> Vec<&'static str> {
                 repair_file(&identity, has_log, verify_identity),
             );
             let secret = directory.join(SECRET_FILE);
-            record(SECRET_FILE, repair_file(&secret, true, verify_secret));
+            record(SECRET_FILE, repair_file(&secret, has_log, verify_secret));
         }
         Err(error) => warn!(%error, "cannot update the spare copies"),
     }
@@ -191,7 +191,7 @@ mod tests {
     fn a_deleted_secret_is_restored() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join(SECRET_FILE);
-        assert!(repair(directory.path()).is_empty());
+        fs::create_dir(directory.path().join(LOG_DIRECTORY)).unwrap();
         fs::write(&file, SECRET).unwrap();
         assert!(repair(directory.path()).is_empty());
         fs::remove_file(&file).unwrap();

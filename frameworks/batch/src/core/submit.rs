@@ -464,10 +464,6 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), JobSpecError> {
             return Err(JobSpecError::InvalidOption { name });
         }
     }
-    if job_options::of(spec).array_throttle == Some(0) {
-        let name = job_options::ARRAY_THROTTLE;
-        return Err(JobSpecError::InvalidOption { name });
-    }
     let is_destination = |to: &str| to.starts_with('/') || plugins::scheme(to).is_some();
     if let Some(bad) = spec
         .output_destination

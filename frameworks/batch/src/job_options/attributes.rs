@@ -138,7 +138,7 @@ pub(crate) fn advice(name: &str) -> &'static str {
             "set `array_indices` in the template at submission, with one index for each job, such \
              as 1-3,7, and give the jobs no changes of their own"
         }
-        ARRAY_THROTTLE => "set `array_throttle` to 1 or more, in the template or in an edit",
+        ARRAY_THROTTLE => "set `array_throttle` in the template or in an edit",
         DEPENDENCIES => "set `dependencies` in the template at submission, such as afterok:12",
         SLURM_MAIL => {
             "set `mail` in the template at submission, with recipients in `to`, and single types \
