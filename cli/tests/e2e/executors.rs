@@ -7,7 +7,7 @@ use allotment_framework_sdk::api::{ExecutorEvent, TaskState};
 use allotment_framework_sdk::{Call, Command, Event, Executor, Operation, Task};
 use bytes::Bytes;
 
-use crate::common::E2eCluster;
+use crate::common::{E2eCluster, temp_dir};
 use crate::framework::{BlockingTestFramework, task};
 
 #[path = "../../../examples/executors/counter.rs"]
@@ -131,10 +131,14 @@ fn a_task_group_shares_a_directory_and_ends_together() {
         "server",
         "echo ready > common/state; echo up; exec sleep 3600",
     );
-    let client = sharing(
-        "client",
-        "while ! grep -q ready common/state; do sleep 0.05; done; echo seen; exit 4",
+    // Neither task reports TASK_RUNNING if one fails before the agent has seen both start.
+    let gate = temp_dir();
+    let go = gate.path().join("go");
+    let client = format!(
+        "until grep -q ready common/state && [ -e {} ]; do sleep 0.05; done; echo seen; exit 4",
+        go.display()
     );
+    let client = sharing("client", &client);
     framework.call(Call::Operate {
         agent: offer.agent.clone(),
         offers: vec![offer.id.clone()],
@@ -146,6 +150,7 @@ fn a_task_group_shares_a_directory_and_ends_together() {
     });
     framework.update("client", TaskState::TaskRunning);
     framework.update("server", TaskState::TaskRunning);
+    std::fs::write(&go, "").unwrap();
     framework.update("client", TaskState::TaskFailed);
     // The two come in either order.
     assert_eq!(
