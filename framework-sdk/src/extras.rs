@@ -47,7 +47,7 @@ pub struct TaskExtras {
     /// Its agent kills it after this long, and it fails: Mesos' `max_completion_time`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_limit: Option<std::time::Duration>,
-    /// Allotment's own options. They do not apply to [`crate::Command::InExecutor`].
+    /// Allotment's own options. With [`crate::Command::InExecutor`], they only cause a warning.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(with = "crate::encoding::optional_message")]
     pub options: Option<TaskOptions>,
@@ -192,8 +192,14 @@ impl Extras {
                 command.wrapper.clone_from(&extras.wrapper);
                 command.host_user.clone_from(&extras.host_user);
             }
-            if let Some(options) = extras.options.as_ref().filter(|_| task.data.is_none()) {
-                options.attach(task);
+            match &extras.options {
+                Some(options) if task.data.is_none() => options.attach(task),
+                Some(_) => crate::warning::emit(&format!(
+                    "task {} runs without its TaskOptions, because it has a custom executor; leave \
+                     them out, or launch it as a command",
+                    task.task_id.value
+                )),
+                None => {}
             }
             for (name, &value) in &extras.limits {
                 let limit = mesos::value::Scalar { value };
