@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use allotment_files::internal::{FileMode, replace};
-use allotment_operator::master::{STATUS_TIMEOUT, check, disks_of, masters, statuses};
+use allotment_operator::internal::master::{STATUS_TIMEOUT, check, disks_of, masters, statuses};
 use allotment_proto::allot::change_masters_request::Change;
 use allotment_proto::allot::{AddMaster, BackupRequest, ChangeMastersRequest, MasterView};
 use allotment_security::private;

@@ -18,7 +18,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use allotment_client::enroll::{EnrollmentRequest, enroll_as};
-use allotment_files::internal::{Draft, FileMode, replace};
+use allotment_files::internal::{Draft, FileMode, keep_earlier};
 use allotment_operator::failure::left_out;
 use allotment_operator::host::hostname;
 use allotment_proto::allot::access_client::AccessClient;
@@ -436,11 +436,7 @@ fn write_secret(secret: &str) -> anyhow::Result<()> {
         match std::fs::read(SECRET_FILE) {
             Ok(old) if old.trim_ascii() == secret.trim().as_bytes() => return Ok(()),
             // It may be the last copy that decrypts another cluster's registry.
-            Ok(old) => replace(
-                format!("{SECRET_FILE}.old").as_ref(),
-                &old,
-                FileMode::Private,
-            )?,
+            Ok(old) => drop(keep_earlier(SECRET_FILE.as_ref(), &old)?),
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(error.into()),
         }

@@ -7,7 +7,7 @@ mod fault;
 mod probe;
 mod scrub;
 mod space;
-mod spare;
+pub(crate) mod spare;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,7 +22,6 @@ pub use self::probe::PROBE_FILE;
 pub use self::scrub::{ScrubPace, drop_cache};
 pub use self::space::DiskSpace;
 pub use self::spare::repair_credentials;
-pub(crate) use self::spare::update_spare;
 
 /// A small write that takes longer means a stalled disk.
 const STALL_AFTER: Duration = Duration::from_secs(8);

@@ -14,6 +14,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::channel::{endpoint, innermost};
+use crate::disk::spare::store_renewed;
 use crate::leader::{FoundLeader, NoAnswer, Seeker, find};
 use crate::updates;
 
@@ -261,12 +262,7 @@ pub fn renew(
         let enrolled = with_timeout(AccessClient::new(leader).renew(request)).await?;
         let material = material(key, enrolled);
         let shared_credentials = credentials.clone();
-        let renew = move || {
-            let renewed = shared_credentials.renew(material);
-            (shared_credentials.file().into_iter()).for_each(crate::disk::update_spare);
-            renewed
-        };
-        tokio::task::spawn_blocking(renew)
+        tokio::task::spawn_blocking(move || store_renewed(&shared_credentials, material))
             .await
             .map_err(|join_error| join_error.to_string())?
             .map_err(|error| error.to_string())

@@ -26,6 +26,12 @@ pub mod mesos;
 pub mod secrets;
 pub mod updates;
 
+/// For Allotment's own crates. It is not offered, and may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::disk::spare::store_renewed;
+}
+
 /// The former name of [`FoundLeader`].
 pub use self::FoundLeader as Found;
 pub use leader::{FoundLeader, NoAnswer, Seeker};

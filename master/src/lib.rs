@@ -24,6 +24,8 @@ pub mod rate_limits;
 pub mod internal {
     pub mod core;
     pub mod replica;
+
+    pub use crate::edge::data_dir::secret_fits_backup;
 }
 
 /// The former name of [`HttpVisitor`].

@@ -150,11 +150,9 @@ pub fn verify(file: &Path, passphrase: Option<&Passphrase>) -> Result<BackupMani
     };
     let manifest = reader.read(&mut input, passphrase)?;
     contents::check(file, scratch.path(), &manifest)?;
-    let has_secret = (manifest.parts.iter()).any(|it| it.kind == BackupPartKind::Keys);
-    if manifest.secured && !has_secret {
+    if let Some(problem) = contents::secret_problem(scratch.path())? {
         return Err(BackupError::from(anyhow::anyhow!(
-            "{} is of a secured cluster, but lacks the masters' secret; take another backup, or \
-             keep a copy of a master's `secret` with this one",
+            "{} {problem}; take another backup, or keep a copy of the right `secret` with this one",
             file.display()
         )));
     }

@@ -14,8 +14,9 @@ use std::time::Duration;
 
 use allotment_framework_sdk::runtime::replication::{self, GroupRegistry, ReplicationError};
 use allotment_master::edge::BACKUP_FILE_METADATA;
+use allotment_operator::internal::master;
 use allotment_operator::rpc::{self, PeerComponent};
-use allotment_operator::{ClusterClient, access, base_url, clock, discover, framework, master};
+use allotment_operator::{ClusterClient, access, base_url, clock, discover, framework};
 use allotment_proto::allot::masters_client::MastersClient;
 use allotment_proto::allot::secrets_client::SecretsClient;
 use allotment_proto::allot::store_client::StoreClient;

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use allotment_framework_sdk::runtime::replication::{ReplicationError, verify_database};
+use allotment_master::internal::secret_fits_backup;
 
 use crate::error::BackupError;
 use crate::manifest::{BackupManifest, BackupPart, BackupPartKind};
@@ -13,7 +14,9 @@ use crate::manifest::{BackupManifest, BackupPart, BackupPartKind};
 pub(crate) fn is_checked(path: &Path) -> bool {
     let is_database = path.extension().is_some_and(|it| it == "redb");
     match path.components().count() {
-        1 => path == Path::new(&BackupPartKind::Registry.path("")),
+        1 => [BackupPartKind::Registry, BackupPartKind::Keys]
+            .iter()
+            .any(|kind| path == Path::new(&kind.path(""))),
         2 => is_database,
         _ => false,
     }
@@ -34,6 +37,23 @@ pub(crate) fn check(
         }
     }
     Ok(())
+}
+
+/// What is wrong with the masters' secret in a backup that is unpacked in `directory`. Blocks.
+pub(crate) fn secret_problem(directory: &Path) -> Result<Option<&'static str>, BackupError> {
+    let [registry, secret] =
+        [BackupPartKind::Registry, BackupPartKind::Keys].map(|kind| directory.join(kind.path("")));
+    let registry = fs::read(&registry).map_err(BackupError::reading(&registry))?;
+    let secret = match secret.exists() {
+        true => Some(fs::read(&secret).map_err(BackupError::reading(&secret))?),
+        false => None,
+    };
+    let secret = secret.as_deref().map(String::from_utf8_lossy);
+    let fits = secret_fits_backup(registry, secret.as_deref()).map_err(BackupError::Registry)?;
+    Ok((!fits).then_some(match secret {
+        Some(_) => "has a secret that cannot decrypt its CA's key",
+        None => "is of a secured cluster, but lacks the masters' secret",
+    }))
 }
 
 fn damage_of(directory: &Path, part: &BackupPart) -> Result<Option<String>, BackupError> {

@@ -119,6 +119,12 @@ fn fill(options: &RestoreOptions, targets: &[PathBuf]) -> Result<RestoredCluster
     let manifest = archive::read(file, &mut input, options.passphrase.as_ref(), Some(root))?;
     contents::check(file, root, &manifest)?;
     let mut notes = Vec::new();
+    if let Some(problem) = contents::secret_problem(root)? {
+        notes.push(format!(
+            "this backup {problem}; until the master gets the right one in its --secret-file \
+             (/etc/allot/secret after `allot setup`), it issues no certificates and reads no secrets"
+        ));
+    }
     for part in (manifest.parts.iter()).filter(|part| part.kind == BackupPartKind::Framework) {
         let (name, directory) = (&part.name, root.join(&part.path));
         if let Some(next) = skip_cluster_numbers(&directory)? {

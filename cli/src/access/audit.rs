@@ -56,7 +56,7 @@ pub(crate) async fn run(ctx: &CliContext, args: AuditArgs) -> anyhow::Result<Exi
         denied: Some(args.denied),
     };
     // Without a quorum, the logs of the remaining masters can still be read.
-    let masters = match allotment_operator::master::masters(ctx).await {
+    let masters = match allotment_operator::internal::master::masters(ctx).await {
         Ok(members) => members.into_iter().map(|member| member.address).collect(),
         Err(_) => ctx.masters.clone(),
     };

@@ -42,6 +42,7 @@ mod jobs;
 mod kubernetes;
 mod local;
 mod mapreduce;
+mod master_secret;
 mod masters;
 mod membership;
 mod mesos;

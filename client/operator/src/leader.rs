@@ -22,7 +22,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::failure::CliError;
-use crate::master::check_same_cluster;
+use crate::internal::master::check_same_cluster;
 use crate::{clock, rpc};
 
 /// How long a call is retried: enough for many elections, or for the restart of a single master.

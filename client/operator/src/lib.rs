@@ -9,6 +9,7 @@
 //! - [`status`]: leaders, replicas and tolerated failures. [`replica`]: changes to replica groups.
 //!   [`retire`]: takes a machine out of all of them.
 //! - [`host`], [`clock`]: the local machine.
+//! - `compat`: the released form of [`master`], which the product has under `internal`.
 //!
 //! This crate parses no arguments and prints nothing. Its API is internal to the workspace.
 
@@ -16,6 +17,8 @@ pub mod access;
 pub mod apps;
 pub mod clock;
 mod cluster;
+#[cfg_attr(clippy, deprecated = "only for released programs; use `internal`")]
+mod compat;
 pub mod discover;
 pub mod doctor;
 pub mod failure;
@@ -24,7 +27,6 @@ pub mod host;
 pub mod http;
 pub mod ingress;
 pub mod leader;
-pub mod master;
 pub mod message;
 pub mod network;
 pub mod node;
@@ -39,4 +41,13 @@ pub mod view;
 pub mod volume;
 pub mod why;
 
+/// The product's own code. It is not offered, and may change in any release.
+#[doc(hidden)]
+#[path = "."]
+pub mod internal {
+    pub mod master;
+}
+
 pub use cluster::{ClusterClient, base_url};
+#[cfg_attr(clippy, expect(deprecated, reason = "the released paths"))]
+pub use compat::master;

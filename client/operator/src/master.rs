@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use allotment_client::disk::DiskHealth;
 use allotment_client::members;
-use allotment_proto::allot::masters_client::MastersClient;
-use allotment_proto::allot::{GetMasterStatusRequest, MasterStatus, MasterView};
+use allotment_proto::internal::allot::masters_client::MastersClient;
+use allotment_proto::internal::allot::{GetMasterStatusRequest, MasterStatus, MasterView};
 
 pub use self::same_cluster::check_same_cluster;
 use crate::failure::CliError;
+use crate::message::split_detail;
 use crate::rpc::{self, PeerComponent};
 use crate::{ClusterClient, base_url};
 
@@ -111,4 +112,26 @@ pub async fn statuses(
         answers.push((master.clone(), status_of(&base_url(&master.address)).await));
     }
     Ok((first, answers))
+}
+
+/// A master whose secret cannot decrypt the registry.
+pub(crate) struct SecretProblem<'a> {
+    pub(crate) address: &'a str,
+    pub(crate) cause: &'a str,
+    pub(crate) fix: &'a str,
+}
+
+pub(crate) fn secret_problems(
+    answers: &[(MasterView, Result<MasterStatus, MasterStatusError>)],
+) -> impl Iterator<Item = SecretProblem<'_>> {
+    answers.iter().filter_map(|(master, answer)| {
+        let problem = answer.as_ref().ok()?.secret_problem.as_deref()?;
+        let (cause, fix) = split_detail(problem).unwrap_or((problem, "see its log"));
+        let address = &master.address;
+        Some(SecretProblem {
+            address,
+            cause,
+            fix,
+        })
+    })
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use allotment_files::internal::{SpareError, Verdict, repair_from_spare};
 use allotment_security::Credentials;
-use allotment_security::credentials::Material;
+use allotment_security::credentials::{CredentialsError, Material};
 use allotment_security::verify::{InvalidCertificate, identify};
 use allotment_types::Timestamp;
 
@@ -24,12 +24,22 @@ pub fn repair_credentials(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Brings the spare of renewed credentials up to date, because its certificate may soon be
+/// Stores renewed credentials, and brings their spare up to date, because its certificate may soon be
 /// rejected. A user's credentials have no spare, and get none.
-pub(crate) fn update_spare(path: &Path) {
-    if path.with_added_extension("spare").exists() {
+///
+/// # Errors
+/// The credentials are invalid, or cannot be written.
+pub fn store_renewed(
+    credentials: &Credentials,
+    material: Material,
+) -> Result<(), CredentialsError> {
+    let renewed = credentials.renew(material);
+    if let Some(path) = credentials.file()
+        && path.with_added_extension("spare").exists()
+    {
         let _retried_by_the_next_check = repair_credentials(path);
     }
+    renewed
 }
 
 fn verify(found: &[u8], spare: Option<&[u8]>) -> Verdict {
@@ -193,11 +203,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("credentials.pem");
         issue().write(&path).unwrap();
-        update_spare(&path);
+        let credentials = Credentials::read(&path).unwrap();
+        store_renewed(&credentials, issue()).unwrap();
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
         repair_credentials(&path).unwrap();
-        issue().write(&path).unwrap();
-        update_spare(&path);
+        store_renewed(&credentials, issue()).unwrap();
         let renewed = fs::read(&path).unwrap();
         fs::write(&path, "").unwrap();
         assert!(repair_credentials(&path).unwrap());

@@ -19,7 +19,8 @@ use super::access::gate::AuthenticatedCall;
 use crate::access::AccessControl;
 
 /// The metadata key with which a `Backup` call requests `secret` or `audit.log` instead of the
-/// registry. Every master answers such a call, with no bytes if it does not have the file.
+/// registry. Every master answers such a call, with no bytes if it has none. It sends the secret
+/// that it uses, and fails if that cannot decrypt the CA's key.
 pub const BACKUP_FILE_METADATA: &str = "allot-backup-file";
 /// The size of a backup chunk.
 pub(super) const CHUNK_LEN: usize = 256 * 1024;

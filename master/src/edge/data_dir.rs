@@ -10,10 +10,13 @@ use allotment_files::internal::replace_with_spare;
 use allotment_raft::store::{
     DiskDirectory, InitialRaftState, RaftStore, RaftStoreError, RecoveredRaftState, StoreExtent,
 };
+use allotment_security::sealed::Seal;
 use allotment_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::access::cert_renewal::open_authority_key;
 use super::legacy_registry;
+use crate::access::{self, AccessControl};
 use crate::internal::core::registry::MasterRegistry;
 use crate::internal::replica::{RegistryReplica, ReplicaEffect, entry};
 
@@ -436,9 +439,11 @@ impl MasterDataDir {
         }
         if stored.as_ref().is_none_or(|stored| stored.trim() != secret) {
             if let Some(stored) = stored {
-                let kept = super::spare_copy::keep_earlier(&file, stored.as_bytes());
                 let folder = self.path.clone();
-                kept.map_err(|source| RegistryError::Folder { folder, source })?;
+                let kept = allotment_files::internal::keep_earlier(&file, stored.as_bytes())
+                    .map_err(|source| RegistryError::Folder { folder, source })?;
+                let kept = kept.display();
+                tracing::warn!("--secret-file has another secret; the earlier one is in {kept}");
             }
             self.write(SECRET_FILE, &secret)?;
         }
@@ -524,6 +529,24 @@ pub fn back_up_directory(data_dir: &Path) -> Result<Vec<u8>, RegistryError> {
 /// [`RegistryError::Earlier`].
 pub fn verify_backup(backup: Vec<u8>) -> Result<(), RegistryError> {
     decode_backup(backup).map(drop)
+}
+
+/// Whether a secret can run the registry in a backup. Only a secured cluster needs a certain one.
+///
+/// # Errors
+/// As [`verify_backup`].
+pub fn secret_fits_backup(backup: Vec<u8>, secret: Option<&str>) -> Result<bool, RegistryError> {
+    let (registry, ..) = decode_backup(backup)?;
+    let table = registry
+        .store
+        .get(access::NAMESPACE)
+        .and_then(|it| it.get(access::KEY));
+    let Some(Ok(table)) = table.map(|it| AccessControl::decode(it.value.clone())) else {
+        return Ok(true);
+    };
+    let seal = secret.and_then(|secret| Seal::of(secret.trim()));
+    let signing = table.authorities().first();
+    Ok(signing.is_none_or(|it| open_authority_key(seal.as_ref(), it).is_some()))
 }
 
 fn decode_backup(

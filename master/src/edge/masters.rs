@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_client::disk::DiskMonitor;
-use allotment_proto::allot::masters_server::{Masters, MastersServer};
+use allotment_proto::internal::allot;
+use allotment_proto::internal::allot::masters_server::{Masters, MastersServer};
 use allotment_proto::session::{HAND_OVER, LEADER, NOT_LEADING};
-use allotment_proto::{MESSAGE_LEN_MAX, VERSION, allot};
+use allotment_proto::{MESSAGE_LEN_MAX, VERSION};
 use allotment_raft::member::RaftRole;
 use allotment_raft::members::MemberInfo;
 use allotment_raft::{ChangeError, MembershipChange, RaftMemberInput};
@@ -23,7 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::access::cert_renewal::MasterSealingKeys;
+use super::access::AccessService;
 use super::access::gate::AuthenticatedCall;
 use super::backup_files::{self, BackupChunks, CHUNK_LEN};
 use super::claims::MembershipClaimChecker;
@@ -64,7 +65,7 @@ struct AdvertisedMembership {
 pub(super) struct MastersService {
     handle: ReplicaHandle,
     credentials: MasterCredentials,
-    keys: MasterSealingKeys,
+    access: AccessService,
     claims: MembershipClaimChecker,
     handover: LeaderHandover,
     data_dir: Arc<Path>,
@@ -137,14 +138,14 @@ pub(super) fn metadata_hex(metadata: &MetadataMap, name: &str) -> u64 {
 impl MastersService {
     pub(super) fn new(
         handle: ReplicaHandle,
-        (credentials, keys): (MasterCredentials, MasterSealingKeys),
+        (credentials, access): (MasterCredentials, AccessService),
         handover: LeaderHandover,
         (data_dir, disk): (&Path, DiskMonitor),
     ) -> Self {
         Self {
             handle,
             credentials,
-            keys,
+            access,
             claims: MembershipClaimChecker::default(),
             handover,
             data_dir: data_dir.into(),
@@ -410,10 +411,12 @@ impl Masters for MastersService {
         let may_view = AuthenticatedCall::from_request(&request)
             .caller
             .can(Right::View, Object::Something);
-        let host = if may_view {
-            self.host_report().await
+        let (host, secret_problem) = if may_view {
+            let problem = tokio::time::timeout(MEASURE_TIMEOUT, self.access.secret_problem());
+            let (host, problem) = tokio::join!(self.host_report(), problem);
+            (host, problem.ok().flatten())
         } else {
-            None
+            (None, None)
         };
         let locked_out = self.handle.table.borrow().access.locked_out().len();
         let ReplicaOverview { status, addresses } = self.overview().await?;
@@ -447,6 +450,7 @@ impl Masters for MastersService {
             joinable: self.credentials.secret.is_some(),
             locked_out: u32::try_from(locked_out).ok(),
             host,
+            secret_problem,
         });
         (self.disk.health()).inspect(|health| health.add_to(response.metadata_mut()));
         Ok(response)
@@ -596,7 +600,7 @@ impl Masters for MastersService {
         request: Request<allot::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
         let published = Arc::clone(&self.handle.table.borrow());
-        let security = (&self.keys, &published.access);
+        let security = (&self.access.keys, &published.access);
         if let Some(file) = backup_files::serve(&request, &self.data_dir, security).await? {
             return Ok(file);
         }

@@ -19,7 +19,7 @@ mod agent_stream;
 mod backup_files;
 mod claims;
 mod clock;
-mod data_dir;
+pub(crate) mod data_dir;
 mod defaults;
 mod driver;
 mod grpc;
@@ -392,7 +392,7 @@ async fn prepare(
     let handover = service.handover.clone();
     let masters = MastersService::new(
         handle.clone(),
-        (credentials, access.keys.clone()),
+        (credentials, access.clone()),
         handover.clone(),
         (&config.data_dir, disk.clone()),
     );

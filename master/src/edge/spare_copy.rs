@@ -1,13 +1,12 @@
 //! The spare copies of what a master needs to rejoin after damage: its identity, the secret, its
 //! credentials and the other masters' addresses. It blocks.
 
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
 use allotment_client::disk::repair_credentials;
 use allotment_files::internal::{
-    FileMode, Verdict, read_spare, repair_from_spare, replace, replace_with_spare, replaced_path,
-    upgrade_master_spare, write_spare,
+    Verdict, read_spare, repair_from_spare, repair_irreplaceable, upgrade_master_spare, write_spare,
 };
 use tracing::warn;
 
@@ -26,11 +25,7 @@ pub(super) fn repair(directory: &Path) -> Vec<&'static str> {
             warn!(error, name, "cannot check a file against its spare copy");
         }
     };
-    // The spares of a later version may have survived a rollback, and the conversion replaces them.
-    let upgraded = keep_edited(directory)
-        .and_then(|()| upgrade_master_spare(directory, &directory.join(MASTERS_SPARE)))
-        .and_then(|()| keep_edited(directory));
-    match upgraded {
+    match upgrade_master_spare(directory, &directory.join(MASTERS_SPARE)) {
         Ok(()) => {
             let has_log = directory.join(LOG_DIRECTORY).exists();
             let identity = directory.join(IDENTITY_FILE);
@@ -49,71 +44,18 @@ pub(super) fn repair(directory: &Path) -> Vec<&'static str> {
     ] {
         record(name, repair_credentials(&directory.join(name)));
     }
-    for path in repaired.iter().map(|name| directory.join(name)) {
-        let kept = replaced_path(&path);
-        if kept.exists() {
-            let (kept, path) = (kept.display(), path.display());
-            warn!(
-                "if you had replaced {path} on purpose, run `cp {kept} {path}` (without -p), and restart"
-            );
-        }
-    }
     repaired
 }
 
 type Verify = fn(&[u8], Option<&[u8]>) -> Verdict;
 
-/// Unlike other files, a missing one is restored too if the registry is useless without it.
-fn repair_file(path: &Path, is_needed: bool, verify: Verify) -> io::Result<bool> {
-    if is_needed
-        && !path.try_exists()?
-        && let Some(spare) = spare_of(path)
-    {
-        return replace_with_spare(path, &spare).map(|()| true);
-    }
-    repair_from_spare(path, verify).map_err(io::Error::other)
-}
-
-fn spare_of(path: &Path) -> Option<Vec<u8>> {
-    read_spare(&path.with_added_extension("spare"))
-}
-
-/// Keeps what the identity and the secret held before an edit, which their spares will follow.
-fn keep_edited(directory: &Path) -> io::Result<()> {
-    let files: [(_, Verify); 2] = [
-        (IDENTITY_FILE, verify_identity),
-        (SECRET_FILE, verify_secret),
-    ];
-    for (name, verify) in files {
-        let path = directory.join(name);
-        if let (Ok(found), Some(spare)) = (fs::read(&path), spare_of(&path))
-            && found.trim_ascii() != spare.trim_ascii()
-            && verify(&found, Some(&spare)) != Verdict::Invalid
-        {
-            keep_earlier(&path, &spare)?;
-        }
-    }
-    Ok(())
-}
-
-/// Stores the earlier contents of a file as `NAME.old.N`. It overwrites none, because any of them
-/// may be the last copy of what the registry needs.
-pub(super) fn keep_earlier(path: &Path, contents: &[u8]) -> io::Result<()> {
-    for number in 1_u32.. {
-        let kept = path.with_added_extension(format!("old.{number}"));
-        match fs::read(&kept) {
-            Ok(other) if other.trim_ascii() == contents.trim_ascii() => break,
-            Ok(_) => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                replace(&kept, contents, FileMode::Private)?;
-                let (kept, path) = (kept.display(), path.display());
-                warn!("{path} has changed; its earlier contents are in {kept}");
-                break;
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(())
+/// A registry is useless without the file. A directory that has lost both was emptied on purpose.
+fn repair_file(path: &Path, has_log: bool, verify: Verify) -> io::Result<bool> {
+    let repaired = match has_log || path.try_exists()? {
+        true => repair_irreplaceable(path, verify),
+        false => repair_from_spare(path, verify),
+    };
+    repaired.map_err(io::Error::other)
 }
 
 fn verify_identity(found: &[u8], _spare: Option<&[u8]>) -> Verdict {
@@ -151,8 +93,10 @@ pub(super) fn other_masters(directory: &Path) -> Option<Vec<String>> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs::File;
+    use std::fs::{self, File};
     use std::time::{Duration, UNIX_EPOCH};
+
+    use allotment_files::internal::replace_with_spare;
 
     use super::*;
 

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use allotment_files::internal::{Verdict, repair_from_spare, replace_with_spare};
+use allotment_files::internal::{repair_id, replace_with_spare};
 use allotment_proto::allot::GetLeaderResponse;
 
 const FILE: &str = "meta/cluster";
@@ -38,24 +38,11 @@ fn is_valid(id: &[u8]) -> bool {
     !id.is_empty() && id.iter().all(u8::is_ascii_graphic)
 }
 
-fn verify(found: &[u8], spare: Option<&[u8]>) -> Verdict {
-    // All ids have the same length.
-    let id = found.trim_ascii();
-    match is_valid(id) && spare.is_none_or(|it| it.trim_ascii().len() == id.len()) {
-        true => Verdict::Plausible,
-        false => Verdict::Invalid,
-    }
-}
-
 impl ClusterMembership {
     /// Reads the id that an earlier run persisted in the work directory.
     pub(in super::super) fn read(work_dir: &Path) -> Self {
         let file = work_dir.join(FILE);
-        match repair_from_spare(&file, verify) {
-            Ok(false) => {}
-            Ok(true) => tracing::warn!("{FILE} was damaged, and was restored from its spare copy"),
-            Err(error) => tracing::warn!(%error, "cannot check this agent's cluster id"),
-        }
+        repair_id(&file);
         let cluster = match fs::read_to_string(&file) {
             Ok(text) => Some(text.trim().to_owned()).filter(|id| is_valid(id.as_bytes())),
             Err(error) => {

@@ -9,6 +9,7 @@ use allotment_proto::allot::{
 use super::facts::{ClusterFacts, ComponentProbe, FactUnavailable, cause};
 use super::{DoctorCheck, DoctorFinding, DoctorStatus, host};
 use crate::base_url;
+use crate::internal::master::secret_problems;
 use crate::message::{split_detail, without_advice};
 use crate::status::StatusProblem;
 
@@ -35,6 +36,10 @@ pub(super) fn no_master_finding(reason: &str, is_named: bool) -> DoctorFinding {
 pub(super) fn check(cluster: &ClusterFacts, now: u64) -> Vec<DoctorFinding> {
     let reports = reports(cluster);
     let mut findings = quorum(cluster);
+    findings.extend(secret_problems(&cluster.masters).map(|it| {
+        let check = DoctorCheck("secret", &format!("master {}", it.address));
+        check.finding(DoctorStatus::Error, it.cause, it.fix)
+    }));
     findings.extend(check_if_available(
         "frameworks",
         &cluster.frameworks,

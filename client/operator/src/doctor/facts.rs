@@ -12,8 +12,8 @@ use hyper::Method;
 
 use crate::failure::CliError;
 use crate::http;
-use crate::master::check::{MastersHealth, assess_with_disks};
-use crate::master::{MasterDisks, MasterStatusResults, disks_of, statuses};
+use crate::internal::master::check::{MastersHealth, assess_with_disks};
+use crate::internal::master::{MasterDisks, MasterStatusResults, disks_of, statuses};
 use crate::message::without_advice;
 use crate::rpc::PeerComponent;
 use crate::status::{ComponentStatus, StatusProblem, replicated_frameworks};

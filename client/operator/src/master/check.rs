@@ -1,8 +1,8 @@
 //! Assesses and describes the health of the masters.
 
-use allotment_proto::allot::{MasterStatus, MasterView};
+use allotment_proto::internal::allot::{MasterStatus, MasterView};
 
-use super::{MasterDisks, MasterStatusError};
+use super::{MasterDisks, MasterStatusError, SecretProblem, secret_problems};
 use crate::message::without_advice;
 
 /// The lines to print, and whether the masters are healthy.
@@ -170,10 +170,28 @@ pub fn assess_with_disks(
             pluralize(tolerated_failures, "more master")
         )
     };
-    lines.push(summary);
+    let secrets: Vec<String> = secret_problems(answers)
+        .map(
+            |SecretProblem {
+                 address,
+                 cause,
+                 fix,
+             }| format!("Not healthy: {address} {cause}; {fix}."),
+        )
+        .collect();
+    let secrets_fit = secrets.is_empty();
+    // A wrong secret also keeps a master from following, and restarting it would not help.
+    if secrets_fit || leader.is_none() || n_healthy < needed {
+        lines.push(summary);
+    }
+    lines.extend(secrets);
     MastersHealth {
         lines,
-        healthy: all_healthy && n_healthy >= needed && locked_out == 0 && !has_sick_disk,
+        healthy: all_healthy
+            && n_healthy >= needed
+            && locked_out == 0
+            && !has_sick_disk
+            && secrets_fit,
         has_quorum: leader.is_some() && n_healthy >= needed,
         all_follow_leader: all_healthy,
         locked_out,

@@ -3,19 +3,21 @@
 use std::collections::BTreeSet;
 
 use allotment_client::members;
-use allotment_proto::allot::{AgentView, MasterStatus, MasterView};
+use allotment_proto::internal::allot::{AgentView, MasterStatus, MasterView};
 
 use super::report::{failures_tolerated, machine_of};
 use super::{ComponentStatus, ReplicaState, ReplicaStatus, StatusProblem, ask_all};
 use crate::failure::CliError;
-use crate::master::check::assess_health;
-use crate::master::{MasterDisks, MasterStatusError, MasterStatusResults, status_of};
+use crate::internal::master::check::assess_health;
+use crate::internal::master::{
+    MasterDisks, MasterStatusError, MasterStatusResults, secret_problems, status_of,
+};
 use crate::rpc::PeerComponent;
 use crate::{ClusterClient, base_url};
 
 pub(super) const NAME: &str = "master";
 
-/// The cluster's id, and each member's response. Unlike [`crate::master::statuses`], it waits for
+/// The cluster's id, and each member's response. Unlike [`crate::internal::master::statuses`], it waits for
 /// all dead masters at the same time.
 pub(super) async fn ask(ctx: &ClusterClient) -> Result<(String, MasterStatusResults), CliError> {
     let known = ctx.masters.iter().find_map(|master| members::of(master));
@@ -141,6 +143,10 @@ pub(super) fn assess(
         problems.extend(disk.map(|it| StatusProblem::of_disk(NAME, &replica.address, it)));
         problems.extend(problem_of(replica).filter(|_| disk.is_none_or(|it| !it.is_active)));
     }
+    problems.extend(
+        secret_problems(answers)
+            .map(|it| StatusProblem::error(NAME, format!("{} {}", it.address, it.cause), it.fix)),
+    );
     if !is_available {
         let message = format!("no quorum: {n_needed} voters must follow one leader");
         let fix = "start the missing masters, or repair the network between them";

@@ -29,7 +29,7 @@ pub use self::report::{
 };
 pub(crate) use self::report::{address_of, host_of};
 use crate::failure::CliError;
-use crate::master::MasterStatusResults;
+use crate::internal::master::MasterStatusResults;
 use crate::rpc::PeerComponent;
 use crate::{ClusterClient, base_url, framework, http, node};
 
@@ -72,7 +72,7 @@ pub async fn cluster(ctx: &ClusterClient) -> Result<ClusterStatus, CliError> {
     let (answers, registered) = tokio::join!(masters::ask(ctx), registered_components(ctx));
     let (cluster, answers): (String, MasterStatusResults) = answers?;
     let agents = registered.as_ref().map_or(&[][..], |it| &it.agents);
-    let disks = crate::master::disks_of(&answers).await;
+    let disks = crate::internal::master::disks_of(&answers).await;
     let masters = masters::assess(&cluster, (&answers, &disks), agents);
     let (mut components, mut problems) = (vec![masters], Vec::new());
     let (agents, last_backup) = match registered {
@@ -117,8 +117,10 @@ pub async fn replicated_frameworks(
     ctx: &ClusterClient,
     name: Option<&str>,
 ) -> anyhow::Result<Vec<ComponentStatus>> {
-    let (mut views, masters) =
-        tokio::try_join!(framework::frameworks(ctx), crate::master::masters(ctx))?;
+    let (mut views, masters) = tokio::try_join!(
+        framework::frameworks(ctx),
+        crate::internal::master::masters(ctx)
+    )?;
     views.retain(|view| name.is_none_or(|name| view.name == name));
     let masters: Vec<String> = masters.into_iter().map(|it| it.address).collect();
     let mut found = Vec::new();
@@ -137,7 +139,7 @@ async fn registered_components(
     ctx: &ClusterClient,
 ) -> Result<RegisteredComponents, StatusUnavailable> {
     let lists = async {
-        let masters = crate::master::masters(ctx);
+        let masters = crate::internal::master::masters(ctx);
         tokio::try_join!(masters, framework::frameworks(ctx), node::agents(ctx))
     };
     let (masters, views, agents) = within(LEADER_TIMEOUT, lists).await?;

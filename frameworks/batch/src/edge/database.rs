@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use allotment_files::internal::{FileMode, Verdict, repair_from_spare, replace};
+use allotment_files::internal::{FileMode, repair_id, repair_word, replace};
 use allotment_framework_sdk::default_role::{self, DefaultRole};
 use allotment_framework_sdk::runtime::replication::{DirectoryLayout, ReplicatedDirectory};
 use allotment_framework_sdk::runtime::{Storage, StorageContext, StorageError};
@@ -149,29 +149,9 @@ fn choose_role(directory: &Path, role: &DefaultRole, durable: &StoredQueue) -> s
 
 /// Restores the one-word files beside the database from their spare copies, or updates those.
 pub(super) fn repair_settings(directory: &Path) {
-    for name in ["name", "cluster", default_role::KEY] {
-        let path = directory.join(name);
-        let verify = |found: &[u8], spare: Option<&[u8]>| {
-            let word = found.trim_ascii();
-            let is_whole = spare.is_none_or(|spare| match name {
-                // All cluster ids have the same length.
-                "cluster" => word.len() == spare.trim_ascii().len(),
-                _ => !word.is_empty(),
-            });
-            match is_whole && word.iter().all(u8::is_ascii_graphic) {
-                true => Verdict::Plausible,
-                false => Verdict::Invalid,
-            }
-        };
-        match repair_from_spare(&path, verify) {
-            Ok(false) => {}
-            Ok(true) => {
-                let path = path.display();
-                tracing::warn!("{path} was damaged, and was restored from its spare copy");
-            }
-            Err(error) => tracing::warn!(%error, "cannot check a file against its spare copy"),
-        }
-    }
+    repair_id(&directory.join("cluster"));
+    repair_word(&directory.join("name"));
+    repair_word(&directory.join(default_role::KEY));
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use allotment_client::internal::store_renewed;
 use allotment_proto::allot::AuthorityRecord;
 use allotment_security::authority::AuthorityError;
 use allotment_security::authority::LEAF_LIFE;
@@ -67,6 +68,14 @@ fn sealed_name(id: &str) -> String {
     format!("authority/{id}")
 }
 
+/// A CA's private key, if this seal has encrypted it.
+pub(in crate::edge) fn open_authority_key(
+    seal: Option<&Seal>,
+    record: &AuthorityRecord,
+) -> Option<Vec<u8>> {
+    seal?.open(&sealed_name(&record.id), &record.key)
+}
+
 impl MasterSealingKeys {
     /// Checks that a secured cluster's registry was encrypted with this master's secret. Whatever
     /// another secret encrypts is lost once the right one is back.
@@ -115,8 +124,7 @@ impl MasterSealingKeys {
     ) -> Result<Authority, ClusterKeyError> {
         let record = access.authorities().first();
         let record = record.ok_or(ClusterKeyError::NoCa)?;
-        let seal = self.seal().ok();
-        let key = seal.and_then(|seal| seal.open(&sealed_name(&record.id), &record.key));
+        let key = open_authority_key(self.seal().ok().as_ref(), record);
         let key = key.ok_or(ClusterKeyError::WrongSecret)?;
         Authority::open(&record.id, &record.certificate, &key).map_err(ClusterKeyError::Authority)
     }
@@ -330,15 +338,7 @@ async fn read_credentials(file: &Path) -> Option<Credentials> {
 }
 
 async fn write_credentials(credentials: Credentials, material: Material) -> Result<(), String> {
-    let renew = move || {
-        let renewed = credentials.renew(material);
-        // The certificate in the spare copy may soon be rejected. The next scrub retries.
-        let _updated = credentials
-            .file()
-            .map(allotment_client::disk::repair_credentials);
-        renewed
-    };
-    tokio::task::spawn_blocking(renew)
+    tokio::task::spawn_blocking(move || store_renewed(&credentials, material))
         .await
         .map_err(|died| died.to_string())?
         .map_err(|error| error.to_string())

@@ -96,6 +96,33 @@ impl AccessService {
         Ok(value.into())
     }
 
+    /// What this master's `secret` cannot decrypt, and the fix. Only the leader sees stored secrets.
+    pub(in crate::edge) async fn secret_problem(&self) -> Option<String> {
+        if let Err(error) = self.keys.check_secret(&self.security.published().access) {
+            return Some(error.to_string());
+        }
+        if !self.view.borrow().leading {
+            return None;
+        }
+        let (stored, seal) = (self.secrets("").await.ok()?, self.keys.seal().ok());
+        let mut unreadable = stored.iter().map(|(record, _)| record).filter(|record| {
+            let name = sealed_name(&record.view.path);
+            seal.as_ref()
+                .is_none_or(|seal| seal.open(&name, &record.sealed).is_none())
+        });
+        // The caller may have no permission to see their paths.
+        unreadable.next().map(|_| {
+            format!(
+                "cannot decrypt {} of {} stored secrets, because this master's `secret` is \
+                 missing or has changed; restart it with --secret-file and a `secret.old.N` in its \
+                 data directory or the `secret` of a backup, or store them again with `allot \
+                 secret set`",
+                1 + unreadable.count(),
+                stored.len()
+            )
+        })
+    }
+
     async fn store_secret(&self, path: String, value: Option<Bytes>) -> Result<(), Status> {
         let operation = StoreOperation {
             key: path,

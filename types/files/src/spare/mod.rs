@@ -10,13 +10,16 @@
 //! | [`Verdict::Plausible`] | restored | accepted |
 //! | [`Verdict::Authentic`] | accepted | accepted |
 //!
-//! An operator can also put a file there with its old time. Plausible contents are therefore kept in
-//! `NAME.replaced` before they are restored.
+//! An operator can also put a file there with its old time. Plausible contents are therefore kept
+//! before they are restored.
 //!
-//! `format` encodes a spare, and `v0_3` translates those of release 0.3.0.
+//! `format` encodes a spare, and `v0_3` translates those of release 0.3.0. `earlier` keeps replaced
+//! contents. `word` verifies the simplest files.
 
+pub(crate) mod earlier;
 pub(crate) mod format;
 pub(crate) mod v0_3;
+pub(crate) mod word;
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Read as _};
@@ -86,6 +89,26 @@ pub fn repair_from_spare(
     path: &Path,
     verify: impl FnOnce(&[u8], Option<&[u8]>) -> Verdict,
 ) -> Result<bool, SpareError> {
+    repair(path, false, verify)
+}
+
+/// As [`repair_from_spare`], for a file that cannot be made again. A missing one is restored too, and
+/// what an edit has replaced is kept.
+///
+/// # Errors
+/// [`SpareError`].
+pub fn repair_irreplaceable(
+    path: &Path,
+    verify: impl FnOnce(&[u8], Option<&[u8]>) -> Verdict,
+) -> Result<bool, SpareError> {
+    repair(path, true, verify)
+}
+
+fn repair(
+    path: &Path,
+    is_irreplaceable: bool,
+    verify: impl FnOnce(&[u8], Option<&[u8]>) -> Verdict,
+) -> Result<bool, SpareError> {
     let _exclusive = lock();
     let failed = |source| SpareError::Io {
         path: path.to_owned(),
@@ -95,10 +118,15 @@ pub fn repair_from_spare(
     let spare = SpareCopy::read(&spare_path);
     let found = match read_with_time(path) {
         Ok(found) => Some(found),
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            let removed = remove(&replaced_path(path)).and_then(|()| remove(&spare_path));
-            return removed.map(|()| false).map_err(failed);
-        }
+        Err(error) if error.kind() == ErrorKind::NotFound => match spare {
+            Some(_) if is_irreplaceable => None,
+            _ => {
+                if spare.is_some() {
+                    tracing::warn!("{} was deleted, so its spare copy is too", path.display());
+                }
+                return remove(&spare_path).map(|()| false).map_err(failed);
+            }
+        },
         Err(error) if is_damage(&error) => None,
         Err(error) => return Err(failed(error)),
     };
@@ -113,9 +141,13 @@ pub fn repair_from_spare(
         match verdict {
             Verdict::Invalid => {}
             Verdict::Plausible if spare.as_ref().is_some_and(|it| it.has_time_of(&found)) => {
-                keep_replaced(path, &found.contents).map_err(failed)?;
+                earlier::keep_repaired(path, &found.contents).map_err(failed)?;
             }
             Verdict::Plausible | Verdict::Authentic => {
+                if let Some(spare) = spare.filter(|it| is_irreplaceable && !it.has_text_of(&found))
+                {
+                    earlier::keep_edited(path, &spare.contents).map_err(failed)?;
+                }
                 return found.write(&spare_path).map(|()| false).map_err(failed);
             }
         }
@@ -127,18 +159,12 @@ pub fn repair_from_spare(
     (write_both(path, &spare.contents).map(|()| true)).map_err(failed)
 }
 
-/// The file with the last plausible contents that a repair has replaced.
-pub fn replaced_path(path: &Path) -> PathBuf {
-    path.with_added_extension("replaced")
-}
-
-fn keep_replaced(path: &Path, contents: &[u8]) -> io::Result<()> {
-    Draft::containing(&replaced_path(path), contents, FileMode::Private)?
-        .commit()
-        .map(drop)
-}
-
 impl SpareCopy {
+    /// Whether the contents differ at most in the white space around them.
+    fn has_text_of(&self, other: &Self) -> bool {
+        self.contents.trim_ascii() == other.contents.trim_ascii()
+    }
+
     /// Whether no program has written the file since this spare was made.
     fn has_time_of(&self, file: &Self) -> bool {
         file.times.iter().any(|it| self.times.contains(it))

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
+use super::earlier::keep_edited;
 use super::format::{SpareCopy, write_spare};
 use super::{is_damage, lock, read_with_time, remove, spare_path};
 
@@ -51,11 +52,21 @@ pub fn upgrade_master_spare(directory: &Path, masters: &Path) -> io::Result<()> 
         let path = directory.join(name);
         // During a rollback, 0.3.0 copies the file as it finds it, even if it is damaged.
         let earlier = SpareCopy::read(&spare_path(&path));
-        if earlier.is_some_and(|it| read_with_time(&path).is_ok_and(|file| it.has_time_of(&file))) {
+        let is_unwritten =
+            |it: &SpareCopy| read_with_time(&path).is_ok_and(|file| it.has_time_of(&file));
+        if earlier.as_ref().is_some_and(is_unwritten) {
             continue;
         }
-        match fields["files"][name].as_str() {
-            Some(text) => spare_of(&path, text, &written_at).write(&spare_path(&path))?,
+        let converted = (fields["files"][name].as_str()).map(|it| spare_of(&path, it, &written_at));
+        if let Some(earlier) = earlier
+            && !converted
+                .as_ref()
+                .is_some_and(|it| it.has_text_of(&earlier))
+        {
+            keep_edited(&path, &earlier.contents)?;
+        }
+        match converted {
+            Some(converted) => converted.write(&spare_path(&path))?,
             None => remove(&spare_path(&path))?,
         }
     }

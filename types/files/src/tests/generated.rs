@@ -92,7 +92,7 @@ fn check_reader(directory: &Path, ledger: &Ledger, case: &str) -> Vec<DirectoryI
         assert!(repair(&path).unwrap(), "{case}");
         assert_eq!(fs::read(&path).ok(), value, "{case}");
         let mut names = names_in(directory);
-        names.retain(|name| *name != format!("{FILE}.replaced"));
+        names.retain(|name| !name.starts_with(&format!("{FILE}.old.")));
         assert_eq!(names, [FILE, SPARE], "{case}");
     } else {
         assert!(!directory.join(SPARE).exists(), "{case}");

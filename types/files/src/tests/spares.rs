@@ -4,7 +4,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
 use super::{at, damage, put, repair, time_of};
-use crate::internal::{Verdict, read_spare, repair_from_spare, replace_with_spare, write_spare};
+use crate::internal::{
+    Verdict, keep_earlier, read_spare, repair_from_spare, replace_with_spare, write_spare,
+};
 
 #[test]
 fn the_verdict_and_the_time_decide_and_the_number_of_changed_bytes_does_not() {
@@ -76,5 +78,22 @@ fn a_spare_with_any_flipped_bit_or_cut_is_not_read() {
             fs::write(&path, damaged).unwrap();
             assert_eq!(read_spare(&path), None, "{bit}");
         }
+    }
+}
+
+#[test]
+fn earlier_contents_are_kept_once_and_past_an_unreadable_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("file");
+    fs::create_dir(directory.path().join("file.old.1")).unwrap();
+    for (contents, name) in [
+        ("a", "file.old.2"),
+        ("b", "file.old.3"),
+        ("a\n", "file.old.2"),
+    ] {
+        let kept = keep_earlier(&path, contents.as_bytes()).unwrap();
+        assert_eq!(kept, directory.path().join(name));
+        assert_eq!(fs::read_to_string(&kept).unwrap(), contents.trim());
+        assert_eq!(fs::metadata(&kept).unwrap().mode() & 0o777, 0o600);
     }
 }

@@ -131,7 +131,7 @@ fn a_good_copy_that_is_put_back_with_its_time_is_not_lost() {
     let directory = tempfile::tempdir().unwrap();
     let (secret, kept) = (
         run_old_master(directory.path()),
-        directory.path().join("secret.replaced"),
+        directory.path().join("secret.old.1"),
     );
     upgrade(directory.path());
     put(&secret, "the-operator's\n", at(100));
@@ -141,5 +141,18 @@ fn a_good_copy_that_is_put_back_with_its_time_is_not_lost() {
     put(&secret, fs::read(&kept).unwrap(), at(300));
     assert!(!repair(&secret).unwrap());
     fs::remove_file(&secret).unwrap();
-    assert!(!repair(&secret).unwrap() && !kept.exists());
+    assert!(!repair(&secret).unwrap() && kept.exists());
+}
+
+#[test]
+fn a_secret_that_was_replaced_during_a_rollback_is_kept() {
+    let directory = tempfile::tempdir().unwrap();
+    let secret = directory.path().join("secret");
+    put(&secret, "the-first-secret\n", at(50));
+    assert!(!repair(&secret).unwrap());
+    run_old_master(directory.path());
+    upgrade(directory.path());
+    assert!(!repair(&secret).unwrap());
+    let kept = fs::read_to_string(directory.path().join("secret.old.1")).unwrap();
+    assert_eq!(kept, "the-first-secret\n");
 }
