@@ -22,11 +22,13 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from signatures import Printer
-from workspace import INTERNAL, MASTER_INTERNALS, Item, Workspace, is_internal
+from workspace import INTERNAL, MASTER_INTERNALS, UNDESCRIBED, Item, Workspace, is_internal
 
 # Maps each path to the words of its line.
 Listing = dict[str, set[str]]
 Namer = Callable[[Item], str]
+# Each impl, with the items in its header.
+Impls = list[tuple[Item, list[Item]]]
 
 # Programs can tell two of these apart, even if they have the same shape.
 NOMINAL = ("struct", "enum", "union", "trait")
@@ -62,7 +64,7 @@ class Surface:
             for item, paths in self.all_paths.items()
             if (public := [path for path in paths if not is_internal(path)])
         }
-        self.impls: dict[Item, list[tuple[Item, list[Item]]]] = defaultdict(list)
+        self.impls: dict[Item, Impls] = defaultdict(list)
         for impl in workspace.impls():
             self._attach(impl)
         self.reachable = self._reach(self.paths)
@@ -113,13 +115,19 @@ class Surface:
             mentioned.add(item)
             return ""
 
-        list(self._signatures(item, note, visible))
+        # No program can use the impls of the types that tonic's servers declare inside a function.
+        impls = [it for it in self.impls.get(item, []) if not self._is_for_local_type(it[0])]
+        list(self._signatures(item, impls, note, visible))
         return mentioned
 
-    def _signatures(self, item: Item, name_of: Namer, visible: set[Item]) -> Iterator[tuple[str, str]]:
+    def _is_for_local_type(self, impl: Item) -> bool:
+        path = impl.inner["for"].get("resolved_path")
+        return bool(path) and self.workspace.find(impl.crate, path["id"]).key == UNDESCRIBED
+
+    def _signatures(self, item: Item, impls: Impls, name_of: Namer, visible: set[Item]) -> Iterator[tuple[str, str]]:
         """Yields the name and signature of the item, of each member, and of each impl among visible items."""
         yield from Printer(self.workspace, item.crate, name_of, {}).shape(item).items()
-        for impl, in_header in self.impls.get(item, []):
+        for impl, in_header in impls:
             if not all(it in visible or it in self.paths for it in in_header):
                 continue
             children = self.workspace.children(impl, impl.inner["items"])
@@ -146,7 +154,7 @@ class Surface:
 
     def words(self, item: Item, name_of: Namer) -> dict[str, str]:
         """Maps each word that describes the item in a list to its signature."""
-        signatures = self._signatures(item, name_of, self.reachable)
+        signatures = self._signatures(item, self.impls.get(item, []), name_of, self.reachable)
         return {f"{name}:{digest(text)}" if text else name: text for name, text in signatures}
 
     def name(self, item: Item) -> str:

@@ -13,6 +13,8 @@ INTERNAL = "internal"
 # The master's modules that only the simulator and the tests use. Its entry point is the rest.
 MASTER_INTERNALS = [["allotment_master", name] for name in ("access", "core", "edge", "replica")]
 
+# The key of an item that rustdoc leaves out, such as a type inside a function.
+UNDESCRIBED = "unknown"
 NAMESPACES = {"function": "value", "constant": "value", "static": "value", "macro": "macro"}
 
 
@@ -77,7 +79,7 @@ class Workspace:
             return Item(crate, str(key), item)
         summary = described["paths"].get(str(key))
         if summary is None:
-            return external([item["name"] if item else "unknown"])
+            return external([item["name"] if item else UNDESCRIBED])
         return self._definitions.get((tuple(summary["path"]), summary["kind"])) or external(summary["path"])
 
     def children(self, parent: Item, keys: list[int | None]) -> list[Item]:

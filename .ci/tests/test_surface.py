@@ -256,6 +256,11 @@ class Surface(unittest.TestCase):
             ],
         )
 
+    def test_a_generated_server_may_name_internal_types_inside_a_function(self):
+        methods = "type Output = Twin; fn add(self, _: crate::Spec) -> Twin { Twin }"
+        local = f"struct Local; impl std::ops::Add<crate::Spec> for Local {{ {methods} }}"
+        self.assert_findings([], master=[internal(f"pub struct Twin; pub fn serve() {{ {local} }}")])
+
     def test_nothing_internal_is_recorded_or_given_to_semver_checks(self):
         twin = "pub struct Twin; impl From<Twin> for crate::Spec { fn from(_: Twin) -> Self { todo!() } }"
         described = self.changed(master=[internal(twin)])
