@@ -36,8 +36,8 @@ AUTO_TRAITS = {"+Send", "+Sync", "+Unpin"}
 
 ADVICE = {
     "missing": "keep each released name as an alias",
-    "changed": "keep the released item in `compat`, and give the product one of its own",
-    "new": f"make each new name private, or move it to the crate's module `{INTERNAL}`",
+    "changed": "keep the released item, with its aliases and impls, in `compat`, and give the product one of its own",
+    "new": f"fix any changed item first; then make each new name private, or move it to the module `{INTERNAL}`",
     "not hidden": f"declare it as `#[doc(hidden)] pub mod {INTERNAL}`",
     "not offered": f"an offered item must not mention a type that only `{INTERNAL}` exports",
 }
