@@ -151,9 +151,11 @@ pub fn verify(file: &Path, passphrase: Option<&Passphrase>) -> Result<BackupMani
     let manifest = reader.read(&mut input, passphrase)?;
     contents::check(file, scratch.path(), &manifest)?;
     if let Some(problem) = contents::secret_problem(scratch.path())? {
-        return Err(BackupError::from(anyhow::anyhow!(
-            "{} {problem}; take another backup, or keep a copy of the right `secret` with this one",
-            file.display()
+        return Err(BackupError::from(allotment_operator::failure::usage(
+            format!(
+                "{} {problem}; take another backup, or keep a copy of the right `secret` with this one",
+                file.display()
+            ),
         )));
     }
     Ok(manifest)

@@ -68,16 +68,7 @@ impl PartCollector<'_> {
         }
         self.copy_kubernetes().await?;
         let leader = self.copy_registry().await?;
-        let to = self.staging.join(BackupPartKind::Keys.path(""));
-        match copy_master_file(ctx, &leader, "secret", &to).await {
-            // A master without a CA, secrets or peers has no secret.
-            Ok(0) => {}
-            Err(error @ BackupError::OldMaster { .. }) => return Err(error),
-            copied => {
-                let copied = copied.map(drop).map_err(Into::into);
-                self.record(BackupPartKind::Keys, "", copied)?;
-            }
-        }
+        self.copy_secret(&leader).await?;
         if !self.manifest.secured {
             return Ok(());
         }
@@ -88,6 +79,29 @@ impl PartCollector<'_> {
             self.record(kind, address, copied.map(drop).map_err(Into::into))?;
         }
         Ok(())
+    }
+
+    /// Copies the leader's secret, which counts as missing unless it decrypts the copied registry.
+    async fn copy_secret(&mut self, leader: &str) -> Result<(), BackupError> {
+        let kind = BackupPartKind::Keys;
+        let to = self.staging.join(kind.path(""));
+        let len = match copy_master_file(self.ctx, leader, "secret", &to).await {
+            Err(error @ BackupError::OldMaster { .. }) => return Err(error),
+            Err(error) => return self.record(kind, "", Err(error.into())),
+            Ok(len) => len,
+        };
+        let staging = self.staging.to_path_buf();
+        let checked =
+            tokio::task::spawn_blocking(move || crate::contents::secret_problem(&staging));
+        match (checked.await.map_err(anyhow::Error::from)??, len) {
+            (Some(_), _) => {
+                let reason = "the leader's `secret` is missing or wrong (see `allot status`)";
+                self.record(kind, "", Err(anyhow::anyhow!(reason)))
+            }
+            // A master without a CA, secrets or peers has no secret.
+            (None, 0) => Ok(()),
+            (None, _) => self.record(kind, "", Ok(())),
+        }
     }
 
     /// Lists a part as present or missing. A failure of this machine fails the whole backup.

@@ -51,8 +51,8 @@ pub(crate) fn secret_problem(directory: &Path) -> Result<Option<&'static str>, B
     let secret = secret.as_deref().map(String::from_utf8_lossy);
     let fits = secret_fits_backup(registry, secret.as_deref()).map_err(BackupError::Registry)?;
     Ok((!fits).then_some(match secret {
-        Some(_) => "has a secret that cannot decrypt its CA's key",
-        None => "is of a secured cluster, but lacks the masters' secret",
+        Some(_) => "has a secret that cannot decrypt its registry",
+        None => "lacks the masters' secret, which decrypts its registry",
     }))
 }
 

@@ -192,8 +192,22 @@ fn rate_limits(argument: &str) -> anyhow::Result<RateLimits> {
     json.parse::<RateLimits>().map_err(usage)
 }
 
+/// Whether this is the file in the data directory, which the master repairs before it reads it.
+fn is_own_secret(file: &Path, data_dir: &Path) -> bool {
+    let directory_of = |file: &Path| {
+        std::path::absolute(file)
+            .ok()?
+            .parent()?
+            .canonicalize()
+            .ok()
+    };
+    let spare = data_dir.join("secret.spare");
+    file.ends_with("secret") && spare.exists() && directory_of(file) == directory_of(&spare)
+}
+
 async fn serve_master(ctx: &CliContext, args: MasterServeFlags) -> anyhow::Result<ExitCode> {
-    let secret = args.secret_file;
+    let data_dir = args.data.map_or_else(|| state_directory("master"), Ok)?;
+    let secret = (args.secret_file).filter(|file| !is_own_secret(file, &data_dir));
     let secret = secret.map(|file| files::read_text("the secret file", &file));
     let joined = args.join.join(",");
     // A master address always includes a port, so a value without a colon may be a file.
@@ -221,7 +235,7 @@ async fn serve_master(ctx: &CliContext, args: MasterServeFlags) -> anyhow::Resul
         mesos_plaintext_from: args.mesos_plaintext_from,
         network: args.network.config(),
         relay_ports: args.relay_ports,
-        data_dir: args.data.map_or_else(|| state_directory("master"), Ok)?,
+        data_dir,
         ..MasterConfig::default()
     };
     let has_timeouts = args.agent_timeout.or(args.agent_ping_interval).is_some();

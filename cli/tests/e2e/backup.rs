@@ -184,7 +184,7 @@ fn a_backup_has_the_secret_that_decrypts_the_registry_or_fails() {
     cluster.by_admin(&partial).ok();
     let verified = allot(&["backup", "--verify", text(&useless)]);
     let is_explained = verified.stderr.contains("lacks the masters' secret");
-    assert!(verified.code != 0 && is_explained, "{verified:?}");
+    assert!(verified.code == 2 && is_explained, "{verified:?}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Seeded histories of what happens to a master's `secret` between its runs. The oracle is a ledger
 //! of the values that `allot secret set` has acknowledged: each stays readable, or every health
-//! command says that it is not, and its advice brings them back.
+//! command says that it is not, and its advice brings them back. Meanwhile nothing new is encrypted,
+//! and no backup passes as complete.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -69,6 +70,18 @@ struct History {
 }
 
 impl History {
+    fn start(flags: &'static [&'static str]) -> Self {
+        let mut history = Self {
+            directory: temp_dir(),
+            flags,
+            port: free_port(),
+            master: None,
+            ledger: Vec::new(),
+        };
+        history.restart(&[]);
+        history
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
@@ -100,12 +113,14 @@ impl History {
         finish(&mut command)
     }
 
-    fn set(&mut self, value: String) {
+    /// Whether a new secret was accepted.
+    fn set(&mut self, value: u64) -> bool {
         let (path, file) = (format!("/s{}", self.ledger.len()), self.path("value"));
-        fs::write(&file, &value).unwrap();
-        self.allot(&["secret", "set", &path, "--file", text(&file)])
-            .ok();
-        self.ledger.push((path, value));
+        fs::write(&file, value.to_string()).unwrap();
+        let set = self.allot(&["secret", "set", &path, "--file", text(&file)]);
+        self.ledger
+            .extend((set.code == 0).then(|| (path, value.to_string())));
+        set.code == 0
     }
 
     fn reads_all(&self) -> bool {
@@ -123,26 +138,23 @@ impl History {
             assert_eq!(is_reported, !is_readable, "{case}: {report:?}");
             assert!(is_readable || report.code != 0, "{case}: {report:?}");
         }
+        let backup = self.allot(&["backup", text(&self.path("backup"))]);
+        assert_eq!(backup.code == 0, is_readable, "{case}: {backup:?}");
+        let _absent = fs::remove_file(self.path("backup"));
     }
 
-    /// The files that the advice names.
-    fn earlier_secrets(&self) -> Vec<PathBuf> {
-        let numbered = (1..).map(|number| self.path(&format!("data/secret.old.{number}")));
-        numbered.take_while(|path| path.exists()).collect()
+    /// The file that `allot master check` names.
+    fn advised_secret(&self) -> PathBuf {
+        let advice = self.allot(&["master", "check"]).stdout;
+        let (_, file) = advice.split_once("--secret-file ").unwrap();
+        file.lines().next().unwrap().trim_end_matches('.').into()
     }
 }
 
 fn check_history(flags: &'static [&'static str], seed: u64) {
     let mut random = fastrand::Rng::with_seed(seed);
-    let mut history = History {
-        directory: temp_dir(),
-        flags,
-        port: free_port(),
-        master: None,
-        ledger: Vec::new(),
-    };
-    history.restart(&[]);
-    history.set(random.u64(..).to_string());
+    let mut history = History::start(flags);
+    assert!(history.set(random.u64(..)));
     let (file, copy) = (history.path("data/secret"), history.path("copy"));
     fs::copy(&file, &copy).unwrap();
     let mut mishaps = Mishap::ALL;
@@ -151,23 +163,25 @@ fn check_history(flags: &'static [&'static str], seed: u64) {
         let case = format!("{flags:?}, seed {seed}, {mishap:?} of {mishaps:?}");
         history.stop();
         mishap.apply(&file, &mut random);
-        history.restart(&[]);
+        // Naming the default file changes nothing, if there is one.
+        let names_file = mishap != Mishap::BothDeleted && random.bool();
+        history.restart(&["--secret-file", text(&file)][..2 * usize::from(names_file)]);
         let is_readable = history.reads_all();
+        let is_lost = [Mishap::Replaced, Mishap::BothDeleted].contains(&mishap);
+        assert_eq!(is_readable, !is_lost, "{case}");
         history.check_reports(is_readable, &case);
-        let candidates = match mishap {
-            Mishap::Replaced => history.earlier_secrets(),
-            Mishap::BothDeleted => vec![copy.clone()],
-            _ => Vec::new(),
-        };
-        let mut restores = |candidate: &PathBuf| {
-            history.restart(&["--secret-file", text(candidate)]);
-            history.reads_all()
-        };
-        assert!(
-            is_readable || candidates.iter().any(&mut restores),
-            "{case}"
-        );
-        history.set(random.u64(..).to_string());
+        assert_eq!(history.set(random.u64(..)), is_readable, "{case}");
+        if is_lost {
+            if !flags.contains(&"--secure") {
+                assert_ne!(history.allot(&["secure", "begin"]).code, 0, "{case}");
+            }
+            let right = match mishap {
+                Mishap::Replaced => history.advised_secret(),
+                _ => copy.clone(),
+            };
+            history.restart(&["--secret-file", text(&right)]);
+            assert!(history.reads_all(), "{case}");
+        }
     }
     history.restart(&[]);
     assert!(history.reads_all());
@@ -182,4 +196,53 @@ fn a_secured_cluster_reads_its_secrets_or_says_how_to() {
 #[test]
 fn an_unsecured_cluster_reads_its_secrets_or_says_how_to() {
     check_history(&[], 2);
+}
+
+#[test]
+fn a_running_master_writes_its_deleted_secret_again_and_reports_a_replaced_one() {
+    let histories = [Mishap::BothDeleted, Mishap::Replaced].map(|mishap| {
+        let mut history = History::start(&[]);
+        assert!(history.set(1));
+        mishap.apply(
+            &history.path("data/secret"),
+            &mut fastrand::Rng::with_seed(3),
+        );
+        history
+    });
+    let [mut deleted, replaced] = histories;
+    // Both need the next scrub.
+    eventually("the secret is back", || {
+        deleted.path("data/secret").exists().then_some(())
+    });
+    deleted.restart(&[]);
+    assert!(deleted.reads_all());
+    let advice = format!("copy {} over it", text(&replaced.path("data/secret.old.1")));
+    eventually("the change is reported", || {
+        replaced
+            .allot(&["status"])
+            .stdout
+            .contains(&advice)
+            .then_some(())
+    });
+}
+
+#[test]
+fn an_unsecured_cluster_recovers_from_a_lost_secret_by_setting_its_values_again() {
+    let mut history = History::start(&[]);
+    assert!(history.set(1) && history.set(2));
+    history.stop();
+    Mishap::BothDeleted.apply(
+        &history.path("data/secret"),
+        &mut fastrand::Rng::with_seed(4),
+    );
+    history.restart(&[]);
+    history.ledger.clear();
+    assert!(history.set(3));
+    let report = history.allot(&["status"]).stdout;
+    assert!(
+        report.contains("cannot decrypt 1 of 2 stored secrets"),
+        "{report}"
+    );
+    assert!(history.set(4) && history.reads_all());
+    history.check_reports(true, "all are set again");
 }

@@ -16,11 +16,10 @@ use tonic::{Request, Response, Status};
 
 use super::access::cert_renewal::MasterSealingKeys;
 use super::access::gate::AuthenticatedCall;
-use crate::access::AccessControl;
 
 /// The metadata key with which a `Backup` call requests `secret` or `audit.log` instead of the
 /// registry. Every master answers such a call, with no bytes if it has none. It sends the secret
-/// that it uses, and fails if that cannot decrypt the CA's key.
+/// that it uses.
 pub const BACKUP_FILE_METADATA: &str = "allot-backup-file";
 /// The size of a backup chunk.
 pub(super) const CHUNK_LEN: usize = 256 * 1024;
@@ -31,7 +30,7 @@ pub(super) type BackupChunks = Pin<Box<dyn Stream<Item = Result<BackupChunk, Sta
 pub(super) async fn serve(
     request: &Request<BackupRequest>,
     data_dir: &Path,
-    (keys, access): (&MasterSealingKeys, &AccessControl),
+    (keys, is_secured): (&MasterSealingKeys, bool),
 ) -> Result<Option<Response<BackupChunks>>, Status> {
     let Some(selection) = request.metadata().get(BACKUP_FILE_METADATA) else {
         return Ok(None);
@@ -44,14 +43,14 @@ pub(super) async fn serve(
     })?;
     AuthenticatedCall::from_request(request).set_audit_object(name.to_owned());
     let peer = request.extensions().get::<Peer>();
-    if access.is_secured() && !peer.is_some_and(|peer| peer.is_encrypted) {
+    if is_secured && !peer.is_some_and(|peer| peer.is_encrypted) {
         return Err(Status::permission_denied(format!(
             "a secured cluster sends its `{name}` only over TLS; run `allot login TOKEN`, or pass \
              an administrator's file with --credentials"
         )));
     }
     let chunks = match name {
-        super::data_dir::SECRET_FILE => secret_chunks(keys, access)?,
+        super::data_dir::SECRET_FILE => secret_chunks(keys),
         _ => file_chunks(data_dir, name).await?,
     };
     let mut response = Response::new(chunks);
@@ -60,15 +59,13 @@ pub(super) async fn serve(
     Ok(Some(response))
 }
 
-/// The secret that decrypts the registry. Its file may be missing or changed by now.
-fn secret_chunks(keys: &MasterSealingKeys, access: &AccessControl) -> Result<BackupChunks, Status> {
-    let checked = keys.check_secret(access);
-    checked.map_err(|error| Status::failed_precondition(error.to_string()))?;
+/// The secret in use. Its file may be missing or changed by now.
+fn secret_chunks(keys: &MasterSealingKeys) -> BackupChunks {
     let data = keys
         .secret_in_use()
         .map(|secret| format!("{secret}\n").into());
     let chunks = data.map(|data| Ok(BackupChunk { data }));
-    Ok(Box::pin(stream::iter(chunks)))
+    Box::pin(stream::iter(chunks))
 }
 
 async fn file_chunks(data_dir: &Path, name: &'static str) -> Result<BackupChunks, Status> {

@@ -10,13 +10,10 @@ use allotment_files::internal::replace_with_spare;
 use allotment_raft::store::{
     DiskDirectory, InitialRaftState, RaftStore, RaftStoreError, RecoveredRaftState, StoreExtent,
 };
-use allotment_security::sealed::Seal;
 use allotment_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::access::cert_renewal::open_authority_key;
 use super::legacy_registry;
-use crate::access::{self, AccessControl};
 use crate::internal::core::registry::MasterRegistry;
 use crate::internal::replica::{RegistryReplica, ReplicaEffect, entry};
 
@@ -110,7 +107,9 @@ pub enum RegistryError {
         folder: PathBuf,
     },
     /// The secret is too short or contains unprintable bytes.
-    #[error("the secret has {len} bytes; use at least {SECRET_LEN_MIN} printable bytes")]
+    #[error(
+        "the secret has {len} bytes; use one line of at least {SECRET_LEN_MIN} printable bytes, without spaces"
+    )]
     Secret {
         /// The secret's length in bytes.
         len: usize,
@@ -467,6 +466,15 @@ pub(super) fn is_valid_secret(secret: &[u8]) -> bool {
     secret.len() >= SECRET_LEN_MIN && secret.iter().all(u8::is_ascii_graphic)
 }
 
+/// Writes the secret again if its file and the spare have both been deleted.
+pub(super) fn store_missing_secret(directory: &Path, secret: &str) -> Result<(), RegistryError> {
+    if let Ok(false) = directory.join(SECRET_FILE).try_exists() {
+        write_private(directory, SECRET_FILE, secret)?;
+        tracing::warn!("`{SECRET_FILE}` was deleted, and has been written again from memory");
+    }
+    Ok(())
+}
+
 /// Creates the masters' secret in the data directory of a master that has none.
 pub(super) fn create_secret(directory: &Path) -> Result<String, RegistryError> {
     let random = || uuid::Uuid::new_v4().simple().to_string();
@@ -531,25 +539,7 @@ pub fn verify_backup(backup: Vec<u8>) -> Result<(), RegistryError> {
     decode_backup(backup).map(drop)
 }
 
-/// Whether a secret can run the registry in a backup. Only a secured cluster needs a certain one.
-///
-/// # Errors
-/// As [`verify_backup`].
-pub fn secret_fits_backup(backup: Vec<u8>, secret: Option<&str>) -> Result<bool, RegistryError> {
-    let (registry, ..) = decode_backup(backup)?;
-    let table = registry
-        .store
-        .get(access::NAMESPACE)
-        .and_then(|it| it.get(access::KEY));
-    let Some(Ok(table)) = table.map(|it| AccessControl::decode(it.value.clone())) else {
-        return Ok(true);
-    };
-    let seal = secret.and_then(|secret| Seal::of(secret.trim()));
-    let signing = table.authorities().first();
-    Ok(signing.is_none_or(|it| open_authority_key(seal.as_ref(), it).is_some()))
-}
-
-fn decode_backup(
+pub(super) fn decode_backup(
     backup: Vec<u8>,
 ) -> Result<(MasterRegistry, Timestamp, Vec<String>), RegistryError> {
     let damaged = |reason| RegistryError::Earlier {

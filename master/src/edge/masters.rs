@@ -599,8 +599,8 @@ impl Masters for MastersService {
         &self,
         request: Request<allot::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        let published = Arc::clone(&self.handle.table.borrow());
-        let security = (&self.access.keys, &published.access);
+        let is_secured = self.handle.table.borrow().access.is_secured();
+        let security = (&self.access.keys, is_secured);
         if let Some(file) = backup_files::serve(&request, &self.data_dir, security).await? {
             return Ok(file);
         }

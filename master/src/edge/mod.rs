@@ -14,12 +14,12 @@
 //! `scrub` looks for damage to the files, `spare_copy` protects the small ones, and `recovery` brings
 //! back a master that its disk has stopped.
 
-mod access;
+pub(crate) mod access;
 mod agent_stream;
 mod backup_files;
 mod claims;
 mod clock;
-pub(crate) mod data_dir;
+mod data_dir;
 mod defaults;
 mod driver;
 mod grpc;
@@ -389,7 +389,7 @@ async fn prepare(
         should_create_ca: config.secure,
         allows_plaintext: transport.allows_plaintext,
     };
-    let handover = service.handover.clone();
+    let (handover, keys) = (service.handover.clone(), access.keys.clone());
     let masters = MastersService::new(
         handle.clone(),
         (credentials, access.clone()),
@@ -429,7 +429,7 @@ async fn prepare(
         let router = gated.merge(page.layer(gate));
         let routes = tonic::service::Routes::from(router);
         let has_certificate = certificates.are_there();
-        let scrubber = tokio::spawn(scrub::run(config.data_dir, disk, handle.clone()));
+        let scrubber = tokio::spawn(scrub::run(config.data_dir, disk, handle.clone(), keys));
         let incoming = Incoming::new(listener, certificates);
         let serving = Server::builder()
             .accept_http1(true)

@@ -8,7 +8,8 @@ use allotment_raft::store::{DiskDirectory, RaftStoreError, StoreExtent};
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
-use super::data_dir::LOG_DIRECTORY;
+use super::access::cert_renewal::MasterSealingKeys;
+use super::data_dir::{LOG_DIRECTORY, store_missing_secret};
 use super::replica::{LeadershipView, ReplicaHandle, ToReplica};
 use super::spare_copy;
 
@@ -27,11 +28,16 @@ pub(super) fn repair_small_files(directory: &Path, disk: &DiskMonitor) {
 }
 
 /// Runs until the replica loop has ended.
-pub(super) async fn run(directory: PathBuf, disk: DiskMonitor, handle: ReplicaHandle) {
+pub(super) async fn run(
+    directory: PathBuf,
+    disk: DiskMonitor,
+    handle: ReplicaHandle,
+    keys: MasterSealingKeys,
+) {
     let (path, monitor, replica) = (directory.clone(), disk.clone(), handle.inbox.downgrade());
     let builder = std::thread::Builder::new().name("scrub".to_owned());
     let view = handle.view.clone();
-    if let Err(error) = builder.spawn(move || scrub(&path, &monitor, &replica, &view)) {
+    if let Err(error) = builder.spawn(move || scrub(&path, &monitor, &replica, &view, &keys)) {
         warn!(%error, "cannot start the thread that checks the registry's files");
     }
     let (mut view, mut stored) = (handle.view, None);
@@ -65,6 +71,7 @@ fn scrub(
     disk: &DiskMonitor,
     replica: &mpsc::WeakSender<ToReplica>,
     view: &watch::Receiver<LeadershipView>,
+    keys: &MasterSealingKeys,
 ) {
     let (mut pace, log) = (ScrubPace::default(), directory.join(LOG_DIRECTORY));
     let running = || replica.upgrade().filter(|it| !it.is_closed());
@@ -76,6 +83,11 @@ fn scrub(
                 Ok(len) => {
                     disk.on_repaired();
                     repair_small_files(directory, disk);
+                    if let Some(secret) = keys.secret_in_use()
+                        && let Err(error) = store_missing_secret(directory, secret)
+                    {
+                        warn!(%error, "cannot write the deleted secret again");
+                    }
                     // The stored addresses may be damaged.
                     let others = other_masters(&view.borrow());
                     let _next_time = spare_copy::store_other_masters(directory, &others);

@@ -45,8 +45,9 @@ fn unexpected_responder(
     }
     (status.id != master.id).then(|| {
         format!(
-            "{} responds at this address, and is already a member. Remove the duplicate: `allot \
-             master rm {:x}`",
+            "{} responds at this address, and is already a member. If its `member.json` was \
+             replaced, put back `member.json.old.N`. Otherwise remove the duplicate: `allot master \
+             rm {:x}`",
             status.address, master.id
         )
     })

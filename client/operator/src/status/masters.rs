@@ -141,7 +141,9 @@ pub(super) fn assess(
     for replica in &replicas {
         let disk = disks.get(&replica.address);
         problems.extend(disk.map(|it| StatusProblem::of_disk(NAME, &replica.address, it)));
-        problems.extend(problem_of(replica).filter(|_| disk.is_none_or(|it| !it.is_active)));
+        let is_explained = disk.is_some_and(|it| it.is_active)
+            || secret_problems(answers).any(|it| it.address == replica.address);
+        problems.extend(problem_of(replica).filter(|_| !is_explained));
     }
     problems.extend(
         secret_problems(answers)

@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use allotment_files::internal::{FileMode, repair_id, repair_word, replace};
+use allotment_files::internal::{FileMode, repair_id, repair_name, replace};
 use allotment_framework_sdk::default_role::{self, DefaultRole};
 use allotment_framework_sdk::runtime::replication::{DirectoryLayout, ReplicatedDirectory};
 use allotment_framework_sdk::runtime::{Storage, StorageContext, StorageError};
@@ -150,8 +150,8 @@ fn choose_role(directory: &Path, role: &DefaultRole, durable: &StoredQueue) -> s
 /// Restores the one-word files beside the database from their spare copies, or updates those.
 pub(super) fn repair_settings(directory: &Path) {
     repair_id(&directory.join("cluster"));
-    repair_word(&directory.join("name"));
-    repair_word(&directory.join(default_role::KEY));
+    repair_id(&directory.join("name"));
+    repair_name(&directory.join(default_role::KEY));
 }
 
 #[cfg(test)]
@@ -175,5 +175,9 @@ mod tests {
                 assert_eq!(fs::read_to_string(&path).unwrap(), "batch");
             }
         }
+        let role = directory.path().join(default_role::KEY);
+        fs::remove_file(&role).unwrap();
+        repair_settings(directory.path());
+        assert_eq!(fs::read_to_string(&role).unwrap(), "batch");
     }
 }

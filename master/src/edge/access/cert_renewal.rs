@@ -42,9 +42,8 @@ pub(in crate::edge) enum ClusterKeyError {
     #[error("this cluster is not secured and has no CA; run `allot secure begin` to create one")]
     NoCa,
     #[error(
-        "cannot decrypt the CA's key, because this master's `secret` is missing or wrong; restart \
-         it with --secret-file and a `secret.old.N` in its data directory, or the `secret` of \
-         another master or of a backup"
+        "this master's `secret` is missing or wrong, so it cannot decrypt the registry's keys and \
+         secrets; follow the advice of `allot status`"
     )]
     WrongSecret,
     #[error(transparent)]
@@ -69,32 +68,19 @@ fn sealed_name(id: &str) -> String {
 }
 
 /// A CA's private key, if this seal has encrypted it.
-pub(in crate::edge) fn open_authority_key(
-    seal: Option<&Seal>,
-    record: &AuthorityRecord,
-) -> Option<Vec<u8>> {
+pub(super) fn open_authority_key(seal: Option<&Seal>, record: &AuthorityRecord) -> Option<Vec<u8>> {
     seal?.open(&sealed_name(&record.id), &record.key)
 }
 
 impl MasterSealingKeys {
-    /// Checks that a secured cluster's registry was encrypted with this master's secret. Whatever
-    /// another secret encrypts is lost once the right one is back.
-    pub(in crate::edge) fn check_secret(
-        &self,
-        access: &AccessControl,
-    ) -> Result<(), ClusterKeyError> {
-        match access.is_secured() {
-            true => self.signing_authority(access).map(drop),
-            false => Ok(()),
-        }
-    }
-
     /// The seal for a new value. A master without a secret creates one.
     pub(in crate::edge) async fn seal_or_create_secret(
         &self,
         access: &AccessControl,
     ) -> Result<Seal, ClusterKeyError> {
-        self.check_secret(access)?;
+        if access.is_secured() {
+            self.signing_authority(access)?;
+        }
         if self.secret.is_none() {
             let (directory, generated) = &*self.generated_secret;
             let make = async || super::super::data_dir::create_secret(directory);
@@ -190,9 +176,9 @@ impl MasterCertificateRenewer {
             let is_leader = view.borrow_and_update().leading;
             if published.access.is_secured() {
                 if !std::mem::replace(&mut has_checked_secret, true)
-                    && let Err(reason) = self.service.keys.check_secret(&published.access)
+                    && let Some(reason) = self.service.secret_problem().await
                 {
-                    tracing::error!(%reason, "this master cannot use secrets, issue certificates or be backed up");
+                    tracing::error!(%reason, "this master's secret needs attention");
                 }
                 if let Err(reason) = self.renew_if_needed(&published.access).await {
                     warn!(%reason, "this master has no certificate");
@@ -230,6 +216,7 @@ impl MasterCertificateRenewer {
     async fn secure_cluster(&self) -> Result<(), Status> {
         let is_new_cluster = self.view.borrow().n_agents == 0;
         let keys = &self.service.keys;
+        (self.service.check_secret().await).map_err(failed_precondition)?;
         let started = self.service.core.update(|access| {
             if access.is_secured() {
                 return Ok(((), false));

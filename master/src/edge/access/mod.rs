@@ -28,6 +28,7 @@ mod providers;
 mod provisioning;
 mod references;
 mod rotation;
+pub(crate) mod secret_check;
 mod secrets;
 mod service;
 pub(super) mod sign_in;

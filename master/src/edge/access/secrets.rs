@@ -53,7 +53,7 @@ pub(in crate::edge) fn sealed_name(path: &str) -> String {
 
 impl AccessService {
     /// The secrets whose paths start with `prefix`, with their stored sizes.
-    async fn secrets(&self, prefix: &str) -> Result<Vec<(SecretRecord, usize)>, Status> {
+    pub(super) async fn secrets(&self, prefix: &str) -> Result<Vec<(SecretRecord, usize)>, Status> {
         let list_request = StoreListRequest {
             namespace: SECRETS_NAMESPACE.to_owned(),
             prefix: prefix.to_owned(),
@@ -94,33 +94,6 @@ impl AccessService {
             ))
         })?;
         Ok(value.into())
-    }
-
-    /// What this master's `secret` cannot decrypt, and the fix. Only the leader sees stored secrets.
-    pub(in crate::edge) async fn secret_problem(&self) -> Option<String> {
-        if let Err(error) = self.keys.check_secret(&self.security.published().access) {
-            return Some(error.to_string());
-        }
-        if !self.view.borrow().leading {
-            return None;
-        }
-        let (stored, seal) = (self.secrets("").await.ok()?, self.keys.seal().ok());
-        let mut unreadable = stored.iter().map(|(record, _)| record).filter(|record| {
-            let name = sealed_name(&record.view.path);
-            seal.as_ref()
-                .is_none_or(|seal| seal.open(&name, &record.sealed).is_none())
-        });
-        // The caller may have no permission to see their paths.
-        unreadable.next().map(|_| {
-            format!(
-                "cannot decrypt {} of {} stored secrets, because this master's `secret` is \
-                 missing or has changed; restart it with --secret-file and a `secret.old.N` in its \
-                 data directory or the `secret` of a backup, or store them again with `allot \
-                 secret set`",
-                1 + unreadable.count(),
-                stored.len()
-            )
-        })
     }
 
     async fn store_secret(&self, path: String, value: Option<Bytes>) -> Result<(), Status> {
@@ -175,6 +148,10 @@ impl Secrets for AccessService {
             return Ok(Response::new(self.secret(&path).await?.view));
         }
         self.check_size_limit(&path, value.len()).await?;
+        // Setting a value again is how an unsecured cluster recovers from a lost secret.
+        if self.secret(&path).await.is_err() {
+            self.check_secret().await.map_err(failed_precondition)?;
+        }
         let seal = self.seal_for_writing().await;
         let seal = seal.map_err(failed_precondition)?;
         let sealed = seal.close(&sealed_name(&path), &value);

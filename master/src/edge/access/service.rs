@@ -145,6 +145,7 @@ impl AccessService {
                 }
             }
             Change::Secure(_) | Change::Rotate(_) => {
+                self.check_secret().await.map_err(failed_precondition)?;
                 let access = &self.security.published().access;
                 let created = self
                     .keys

@@ -15,7 +15,7 @@ pub fn keep_earlier(path: &Path, contents: &[u8]) -> io::Result<PathBuf> {
     let mut number = 0_u32;
     loop {
         number += 1;
-        let kept = path.with_added_extension(format!("old.{number}"));
+        let kept = numbered(path, number);
         match fs::symlink_metadata(&kept) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 return replace(&kept, contents, FileMode::Private).map(|()| kept);
@@ -30,11 +30,24 @@ pub fn keep_earlier(path: &Path, contents: &[u8]) -> io::Result<PathBuf> {
     }
 }
 
+/// The files that [`keep_earlier`] has written for `path`, up to the first one that is missing.
+pub fn earlier_files(path: &Path) -> impl Iterator<Item = PathBuf> {
+    (1..=u32::MAX)
+        .map(|number| numbered(path, number))
+        .take_while(|it| it.exists())
+}
+
+fn numbered(path: &Path, number: u32) -> PathBuf {
+    path.with_added_extension(format!("old.{number}"))
+}
+
 /// Keeps what a file held before an edit, and says where.
 pub(super) fn keep_edited(path: &Path, contents: &[u8]) -> io::Result<()> {
     let kept = keep_earlier(path, contents)?;
     let (kept, path) = (kept.display(), path.display());
-    tracing::warn!("{path} has changed; its earlier contents are in {kept}");
+    tracing::warn!(
+        "{path} has changed; if that was a mistake, run `cp {kept} {path}`, and restart"
+    );
     Ok(())
 }
 
@@ -43,8 +56,21 @@ pub(super) fn keep_repaired(path: &Path, contents: &[u8]) -> io::Result<()> {
     let kept = keep_earlier(path, contents)?;
     let (kept, path) = (kept.display(), path.display());
     tracing::warn!(
-        "{path} has other contents but the same time, so it counts as damaged; if you replaced it \
+        "{path} has other contents but no newer time, so it counts as damaged; if you replaced it \
          on purpose, run `cp {kept} {path}` (without -p), and restart"
     );
     Ok(())
+}
+
+/// Moves a damaged spare, if there is one, out of the way of the file's next contents.
+pub(super) fn set_aside(path: &Path, spare: &Path) -> io::Result<()> {
+    let Ok(bytes) = fs::read(spare) else {
+        return Ok(());
+    };
+    let kept = keep_earlier(path, &bytes)?;
+    let (kept, path) = (kept.display(), path.display());
+    tracing::warn!(
+        "{path} is missing, and its spare copy is damaged; what remains of that is in {kept}"
+    );
+    super::remove(spare)
 }

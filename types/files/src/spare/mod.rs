@@ -120,6 +120,12 @@ fn repair(
         Ok(found) => Some(found),
         Err(error) if error.kind() == ErrorKind::NotFound => match spare {
             Some(_) if is_irreplaceable => None,
+            // The contents may still be legible in a damaged spare.
+            None if is_irreplaceable => {
+                return earlier::set_aside(path, &spare_path)
+                    .map(|()| false)
+                    .map_err(failed);
+            }
             _ => {
                 if spare.is_some() {
                     tracing::warn!("{} was deleted, so its spare copy is too", path.display());

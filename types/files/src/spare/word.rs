@@ -2,19 +2,20 @@
 
 use std::path::Path;
 
-use super::{Verdict, repair_from_spare};
+use super::Verdict;
 
-/// Repairs a file that holds a name, or updates its spare.
-pub fn repair_word(path: &Path) {
-    repair(path, |word, _| !word.is_empty());
+/// Repairs a file that holds a name, or updates its spare. A missing one is restored too, because
+/// its program would silently choose another name.
+pub fn repair_name(path: &Path) {
+    repair(path, true, |word, _| !word.is_empty());
 }
 
 /// Repairs a file that holds an id, or updates its spare. All ids of a kind have the same length.
 pub fn repair_id(path: &Path) {
-    repair(path, |id, spare| id.len() == spare.len());
+    repair(path, false, |id, spare| id.len() == spare.len());
 }
 
-fn repair(path: &Path, is_whole: fn(&[u8], &[u8]) -> bool) {
+fn repair(path: &Path, is_irreplaceable: bool, is_whole: fn(&[u8], &[u8]) -> bool) {
     let verify = |found: &[u8], spare: Option<&[u8]>| {
         let word = found.trim_ascii();
         let is_whole = spare.is_none_or(|spare| is_whole(word, spare.trim_ascii()));
@@ -23,11 +24,11 @@ fn repair(path: &Path, is_whole: fn(&[u8], &[u8]) -> bool) {
             false => Verdict::Invalid,
         }
     };
-    match repair_from_spare(path, verify) {
+    match super::repair(path, is_irreplaceable, verify) {
         Ok(false) => {}
         Ok(true) => {
             let path = path.display();
-            tracing::warn!("{path} was damaged, and was restored from its spare copy");
+            tracing::warn!("{path} was missing or damaged, and was restored from its spare copy");
         }
         Err(error) => tracing::warn!(%error, "cannot check a file against its spare copy"),
     }

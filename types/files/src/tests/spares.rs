@@ -5,7 +5,8 @@ use std::os::unix::fs::MetadataExt as _;
 
 use super::{at, damage, put, repair, time_of};
 use crate::internal::{
-    Verdict, keep_earlier, read_spare, repair_from_spare, replace_with_spare, write_spare,
+    Verdict, keep_earlier, read_spare, repair_from_spare, repair_irreplaceable, replace_with_spare,
+    write_spare,
 };
 
 #[test]
@@ -96,4 +97,18 @@ fn earlier_contents_are_kept_once_and_past_an_unreadable_file() {
         assert_eq!(fs::read_to_string(&kept).unwrap(), contents.trim());
         assert_eq!(fs::metadata(&kept).unwrap().mode() & 0o777, 0o600);
     }
+}
+
+#[test]
+fn the_damaged_spare_of_a_missing_irreplaceable_file_is_kept() {
+    let directory = tempfile::tempdir().unwrap();
+    let [path, spare, kept] =
+        ["file", "file.spare", "file.old.1"].map(|it| directory.path().join(it));
+    replace_with_spare(&path, b"the last copy").unwrap();
+    let mut bytes = fs::read(&spare).unwrap();
+    bytes[1] ^= 1;
+    fs::write(&spare, &bytes).unwrap();
+    fs::remove_file(&path).unwrap();
+    assert!(!repair_irreplaceable(&path, |_, _| Verdict::Plausible).unwrap());
+    assert_eq!(fs::read(kept).unwrap(), bytes);
 }
