@@ -25,7 +25,7 @@ pub mod internal {
     pub mod core;
     pub mod replica;
 
-    pub use crate::edge::access::secret_check::secret_fits_backup;
+    pub use crate::edge::access::secret_check::{SecretFit, secret_fit};
 }
 
 /// The former name of [`HttpVisitor`].

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::runtime::replication::{self, GroupRegistry, ReplicationError};
 use allotment_master::edge::BACKUP_FILE_METADATA;
+use allotment_master::internal::SecretFit;
 use allotment_operator::internal::master;
 use allotment_operator::rpc::{self, PeerComponent};
 use allotment_operator::{ClusterClient, access, base_url, clock, discover, framework};
@@ -91,16 +92,23 @@ impl PartCollector<'_> {
             Ok(len) => len,
         };
         let staging = self.staging.to_path_buf();
-        let checked =
-            tokio::task::spawn_blocking(move || crate::contents::secret_problem(&staging));
+        let checked = tokio::task::spawn_blocking(move || crate::contents::secret_fit(&staging));
         match (checked.await.map_err(anyhow::Error::from)??, len) {
-            (Some(_), _) => {
+            (SecretFit::Wrong, _) => {
                 let reason = "the leader's `secret` is missing or wrong (see `allot status`)";
                 self.record(kind, "", Err(anyhow::anyhow!(reason)))
             }
+            // The backup is partial, so that it displaces none that has the other secret.
+            (SecretFit::Except(n), _) => {
+                self.record(kind, "", Ok(()))?;
+                let reason = anyhow::anyhow!(
+                    "another `secret` has encrypted {n} of the stored secrets (see `allot status`)"
+                );
+                self.record(kind, "", Err(reason))
+            }
             // A master without a CA, secrets or peers has no secret.
-            (None, 0) => Ok(()),
-            (None, _) => self.record(kind, "", Ok(())),
+            (SecretFit::Whole, 0) => Ok(()),
+            (SecretFit::Whole, _) => self.record(kind, "", Ok(())),
         }
     }
 

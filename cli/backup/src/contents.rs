@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use allotment_framework_sdk::runtime::replication::{ReplicationError, verify_database};
-use allotment_master::internal::secret_fits_backup;
+use allotment_master::internal::{self, SecretFit};
 
 use crate::error::BackupError;
 use crate::manifest::{BackupManifest, BackupPart, BackupPartKind};
@@ -39,8 +39,8 @@ pub(crate) fn check(
     Ok(())
 }
 
-/// What is wrong with the masters' secret in a backup that is unpacked in `directory`. Blocks.
-pub(crate) fn secret_problem(directory: &Path) -> Result<Option<&'static str>, BackupError> {
+/// Tries the masters' secret in a backup that is unpacked in `directory` on its registry. Blocks.
+pub(crate) fn secret_fit(directory: &Path) -> Result<SecretFit, BackupError> {
     let [registry, secret] =
         [BackupPartKind::Registry, BackupPartKind::Keys].map(|kind| directory.join(kind.path("")));
     let registry = fs::read(&registry).map_err(BackupError::reading(&registry))?;
@@ -49,11 +49,16 @@ pub(crate) fn secret_problem(directory: &Path) -> Result<Option<&'static str>, B
         false => None,
     };
     let secret = secret.as_deref().map(String::from_utf8_lossy);
-    let fits = secret_fits_backup(registry, secret.as_deref()).map_err(BackupError::Registry)?;
-    Ok((!fits).then_some(match secret {
-        Some(_) => "has a secret that cannot decrypt its registry",
-        None => "lacks the masters' secret, which decrypts its registry",
-    }))
+    internal::secret_fit(registry, secret.as_deref()).map_err(BackupError::Registry)
+}
+
+/// What keeps such a backup from running a cluster, if its secret does. Blocks.
+pub(crate) fn secret_problem(directory: &Path) -> Result<Option<&'static str>, BackupError> {
+    let problem = match directory.join(BackupPartKind::Keys.path("")).exists() {
+        true => "has a secret that cannot decrypt its registry",
+        false => "lacks the masters' secret, which decrypts its registry",
+    };
+    Ok((secret_fit(directory)? == SecretFit::Wrong).then_some(problem))
 }
 
 fn damage_of(directory: &Path, part: &BackupPart) -> Result<Option<String>, BackupError> {

@@ -55,8 +55,8 @@ pub enum BackupError {
     )]
     Occupied { directory: PathBuf },
     #[error(
-        "no backup was written, because {}; start what is down, or pass --allow-missing for a \
-         partial backup",
+        "no backup was written, because {}; start or repair what is named, or pass \
+         --allow-missing for a partial backup",
         parts.iter().map(ToString::to_string).collect::<Vec<_>>().join(", and ")
     )]
     Unavailable { parts: Vec<MissingPart> },

@@ -230,8 +230,14 @@ fn a_running_master_writes_its_deleted_secret_again_and_reports_a_replaced_one()
 fn an_unsecured_cluster_recovers_from_a_lost_secret_by_setting_its_values_again() {
     let mut history = History::start(&[]);
     assert!(history.set(1) && history.set(2));
+    let backups = history.path("backups");
+    fs::create_dir(&backups).unwrap();
+    let back_up = ["backup", text(&backups), "--keep=1", "--allow-missing"];
+    let complete = history
+        .allot(&[&back_up[..], &["-o", "json"]].concat())
+        .json();
     history.stop();
-    Mishap::BothDeleted.apply(
+    Mishap::Replaced.apply(
         &history.path("data/secret"),
         &mut fastrand::Rng::with_seed(4),
     );
@@ -243,6 +249,9 @@ fn an_unsecured_cluster_recovers_from_a_lost_secret_by_setting_its_values_again(
         report.contains("cannot decrypt 1 of 2 stored secrets"),
         "{report}"
     );
+    assert!(report.contains("secret.old.1"), "{report}");
+    history.allot(&back_up).ok();
+    assert!(Path::new(complete["file"].as_str().unwrap()).exists());
     assert!(history.set(4) && history.reads_all());
     history.check_reports(true, "all are set again");
 }

@@ -22,14 +22,18 @@ struct SealedValues {
 }
 
 impl SealedValues {
-    fn n_unreadable(&self, seal: Option<&Seal>) -> usize {
-        self.secrets.iter().filter(|it| !opens(seal, it)).count()
+    fn unreadable(&self, secret: Option<&str>) -> Vec<&SecretRecord> {
+        let seal = seal_of(secret);
+        self.secrets
+            .iter()
+            .filter(|it| !opens(seal.as_ref(), it))
+            .collect()
     }
 
     /// The CA's key decides. Without a CA, one readable value is enough, because an operator may
     /// have replaced the secret on purpose, and be storing the values again.
     fn fits(&self, secret: Option<&str>) -> bool {
-        let seal = secret.and_then(|secret| Seal::of(secret.trim()));
+        let seal = seal_of(secret);
         match &self.signing_ca {
             Some(ca) => open_authority_key(seal.as_ref(), ca).is_some(),
             None => {
@@ -70,15 +74,31 @@ impl SealedValues {
             ));
         }
         // The caller may have no permission to see their paths.
-        let n_unreadable = self.n_unreadable(in_use.and_then(Seal::of).as_ref());
-        (n_unreadable > 0).then(|| {
+        let unreadable = self.unreadable(in_use);
+        let helps = |(_, text): &&(PathBuf, String)| {
+            let seal = seal_of(Some(text));
+            unreadable.iter().any(|it| opens(seal.as_ref(), it))
+        };
+        let source = files.earlier.iter().find(helps).map(|(path, _)| {
             format!(
-                "cannot decrypt {n_unreadable} of {} stored secrets, because another `secret` has \
-                 encrypted them; find them with `allot secret get`, and set or remove each",
-                self.secrets.len()
+                ". To read their values, restart for a while with --secret-file {}",
+                path.display()
+            )
+        });
+        (!unreadable.is_empty()).then(|| {
+            format!(
+                "cannot decrypt {} of {} stored secrets, because another `secret` has encrypted \
+                 them; find them with `allot secret get`, and set or remove each{}",
+                unreadable.len(),
+                self.secrets.len(),
+                source.unwrap_or_default()
             )
         })
     }
+}
+
+fn seal_of(secret: Option<&str>) -> Option<Seal> {
+    Seal::of(secret?.trim())
 }
 
 fn opens(seal: Option<&Seal>, record: &SecretRecord) -> bool {
@@ -163,11 +183,22 @@ impl AccessService {
     }
 }
 
-/// Whether a secret decrypts the registry in a backup.
+/// How much of a registry a secret decrypts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SecretFit {
+    /// Everything.
+    Whole,
+    /// It is the cluster's secret, but another one has encrypted this many stored secrets.
+    Except(usize),
+    /// It is not the cluster's secret.
+    Wrong,
+}
+
+/// Tries a secret on the registry in a backup.
 ///
 /// # Errors
 /// The backup is damaged.
-pub fn secret_fits_backup(backup: Vec<u8>, secret: Option<&str>) -> Result<bool, RegistryError> {
+pub fn secret_fit(backup: Vec<u8>, secret: Option<&str>) -> Result<SecretFit, RegistryError> {
     let (registry, ..) = decode_backup(backup)?;
     let table = registry.store.get(NAMESPACE).and_then(|it| it.get(KEY));
     let table = table.and_then(|it| AccessControl::decode(it.value.clone()).ok());
@@ -177,5 +208,11 @@ pub fn secret_fits_backup(backup: Vec<u8>, secret: Option<&str>) -> Result<bool,
         signing_ca: table.and_then(|table| table.authorities().first().cloned()),
         secrets: secrets.collect(),
     };
-    Ok(values.fits(secret))
+    Ok(
+        match (values.fits(secret), values.unreadable(secret).len()) {
+            (false, _) => SecretFit::Wrong,
+            (true, 0) => SecretFit::Whole,
+            (true, n_unreadable) => SecretFit::Except(n_unreadable),
+        },
+    )
 }
