@@ -33,7 +33,8 @@ pub(crate) struct BackupArgs {
     /// Keep running, and write a backup to the directory at this interval [default: once]
     #[arg(long, value_name = "DURATION", value_parser = interval)]
     every: Option<Duration>,
-    /// Keep the newest N backups in the directory and delete the others [default: keep all]
+    /// Delete all but the newest N backups in the directory and each cluster's last complete one
+    /// [default: keep all]
     #[arg(long, value_name = "N")]
     keep: Option<NonZeroUsize>,
     /// Check an existing backup and list its contents; this needs no cluster

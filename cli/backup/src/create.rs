@@ -1,6 +1,7 @@
 //! Takes one backup: collects it, writes and verifies its file, applies the retention, and records
 //! the success with the masters.
 
+use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Read, Seek as _, Write};
 use std::num::NonZeroUsize;
@@ -21,6 +22,7 @@ use crate::cipher::Passphrase;
 use crate::collect::PartCollector;
 use crate::error::BackupError;
 use crate::manifest::{BackupManifest, BackupPartKind, ExcludedData, FORMAT};
+use crate::retention::BackupCondition;
 use crate::{archive, retention};
 
 /// The namespace and key of the last complete backup in the masters' store.
@@ -122,7 +124,10 @@ pub async fn create(
     let deleted = match options.target {
         BackupTarget::Directory {
             keep: Some(keep), ..
-        } => delete_expired(&directory, (&name, keep), options.passphrase.as_ref())?,
+        } => {
+            let written = (name.as_str(), manifest.cluster_id.as_str());
+            delete_expired(ctx, &directory, written, keep, options.passphrase.as_ref())?
+        }
         BackupTarget::Directory { keep: None, .. } | BackupTarget::File(_) => Vec::new(),
     };
     if is_complete {
@@ -249,20 +254,42 @@ fn write_draft(
 }
 
 fn delete_expired(
+    ctx: &ClusterClient,
     directory: &Path,
-    (written, keep): (&str, NonZeroUsize),
+    (written, cluster): (&str, &str),
+    keep: NonZeroUsize,
     passphrase: Option<&Passphrase>,
 ) -> Result<Vec<PathBuf>, BackupError> {
     let entries = std::fs::read_dir(directory).map_err(BackupError::reading(directory))?;
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-    let mut deleted = Vec::new();
+    let (mut deleted, mut notes) = (Vec::new(), BTreeMap::new());
     // An earlier version may have written a backup that cannot be restored.
-    let mut is_intact = |name: &str| match archive::verify(&directory.join(name), passphrase) {
-        Ok(_) => Some(true),
-        Err(BackupError::Damaged { .. } | BackupError::NotABackup { .. }) => Some(false),
-        Err(_) => None,
+    let mut verify = |name: &str| {
+        let (condition, reason) = match archive::verify(&directory.join(name), passphrase) {
+            Ok(BackupManifest { cluster_id: id, .. }) => {
+                let reason = format!("it is a backup of another cluster, {id}");
+                let reason = (id != cluster).then_some(reason);
+                (BackupCondition::Intact(id), reason)
+            }
+            Err(BackupError::Damaged { .. } | BackupError::NotABackup { .. }) => {
+                (BackupCondition::Damaged, None)
+            }
+            Err(_) => {
+                let reason = "it does not pass `allot backup --verify` with these flags".to_owned();
+                (BackupCondition::Unknown, Some(reason))
+            }
+        };
+        notes.extend(reason.map(|it| (name.to_owned(), it)));
+        condition
     };
-    for name in retention::expired(names.collect(), written, keep, &mut is_intact) {
+    let expired = retention::expired(names.collect(), (written, cluster), keep, &mut verify);
+    for (name, reason) in notes.iter().filter(|(name, _)| !expired.contains(name)) {
+        ctx.note(&format!(
+            "{} stays, because {reason}; delete it when you no longer need it",
+            directory.join(name).display()
+        ));
+    }
+    for name in expired {
         let file = directory.join(name);
         match std::fs::remove_file(&file) {
             // Another machine writes to the same directory.

@@ -1,5 +1,6 @@
 //! The names of the backups in a directory, and the choice of those to delete. Pure.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 
 use jiff::Timestamp;
@@ -25,31 +26,50 @@ fn is_backup(name: &str) -> bool {
         .is_some_and(|time| DateTime::strptime(TIME_FORMAT, time).is_ok())
 }
 
+/// What the verification of a backup has found.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum BackupCondition {
+    /// It restores the cluster with this id.
+    Intact(String),
+    Damaged,
+    /// It may be intact, for example with another passphrase.
+    Unknown,
+}
+
 /// The backups among a directory's `names` that are not among the newest `keep`.
 ///
-/// `written` counts as the newest, even if the clock went back. The newest complete backup that is
-/// intact always stays, so a run of partial or damaged ones cannot displace it. So does one for which
-/// `is_intact` has no answer. Other files are never selected.
+/// `written`, a backup of `cluster`, counts as the newest, even if the clock went back. Each cluster's
+/// newest complete backup that is intact always stays, so neither partial or damaged ones nor those
+/// of a new, empty cluster can displace it. So does the newest whose condition is unknown, and every
+/// such one until `cluster` has an intact backup. Other files are never selected.
 pub(crate) fn expired(
     mut names: Vec<String>,
-    written: &str,
+    (written, cluster): (&str, &str),
     keep: NonZeroUsize,
-    is_intact: &mut dyn FnMut(&str) -> Option<bool>,
+    verify: &mut dyn FnMut(&str) -> BackupCondition,
 ) -> Vec<String> {
     names.retain(|name| is_backup(name));
     names.sort_by(|a, b| (b == written, b).cmp(&(a == written, a)));
     let mut expired = names.get(keep.get()..).unwrap_or_default().to_vec();
     let is_complete = |name: &&String| !name.ends_with(PARTIAL);
+    let (own, mut found) = (BackupCondition::Intact(cluster.to_owned()), BTreeSet::new());
     for name in names.iter().filter(is_complete) {
         // Verifying takes long, so it is done only while a complete backup is at stake.
-        if name == written || !expired.iter().any(|it| is_complete(&it)) {
+        if !expired.iter().any(|it| is_complete(&it)) {
             break;
         }
-        let verdict = is_intact(name);
-        expired.retain(|it| it != name || verdict == Some(false));
-        if verdict == Some(true) {
-            break;
-        }
+        let has_own = found.contains(&own);
+        let condition = match name {
+            _ if name == written => own.clone(),
+            _ if has_own && !expired.contains(name) => continue,
+            _ => verify(name),
+        };
+        let stays = match condition {
+            BackupCondition::Intact(_) => found.insert(condition),
+            BackupCondition::Unknown => found.insert(condition) || !has_own,
+            BackupCondition::Damaged => false,
+        };
+        expired.retain(|it| it != name || !stays);
     }
     expired
 }
@@ -65,9 +85,9 @@ mod tests {
     fn expired_of(names: &[String], written: &str, keep: usize) -> Vec<String> {
         expired(
             names.to_vec(),
-            written,
+            (written, "a"),
             keep.try_into().unwrap(),
-            &mut |_| Some(true),
+            &mut |_| BackupCondition::Intact("a".to_owned()),
         )
     }
 
@@ -91,9 +111,20 @@ mod tests {
     #[test]
     fn damaged_backups_never_displace_the_last_intact_one() {
         let all = [name(1, true), name(2, true), name(3, true), name(4, false)];
-        let mut is_intact = |it: &str| Some(it != all[2]);
-        let expired = expired(all.to_vec(), &all[3], NonZeroUsize::MIN, &mut is_intact);
+        let mut verify = |it: &str| match it == all[2] {
+            true => BackupCondition::Damaged,
+            false => BackupCondition::Intact("a".to_owned()),
+        };
+        let expired = expired(all.to_vec(), (&all[3], "a"), NonZeroUsize::MIN, &mut verify);
         assert_eq!(expired, [name(3, true), name(1, true)]);
+    }
+
+    #[test]
+    fn the_newest_backup_that_cannot_be_verified_stays() {
+        let all = [name(1, true), name(2, true), name(3, true)];
+        let mut verify = |_: &str| BackupCondition::Unknown;
+        let expired = expired(all.to_vec(), (&all[2], "a"), NonZeroUsize::MIN, &mut verify);
+        assert_eq!(expired, [name(1, true)]);
     }
 
     #[test]

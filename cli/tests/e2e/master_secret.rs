@@ -1,7 +1,7 @@
 //! Seeded histories of what happens to a master's `secret` between its runs. The oracle is a ledger
 //! of the values that `allot secret set` has acknowledged: each stays readable, or every health
 //! command says that it is not, and its advice brings them back. Meanwhile nothing new is encrypted,
-//! and no backup passes as complete.
+//! and no backup passes as complete. A series of backups keeps every value that it once had.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -254,4 +254,53 @@ fn an_unsecured_cluster_recovers_from_a_lost_secret_by_setting_its_values_again(
     assert!(Path::new(complete["file"].as_str().unwrap()).exists());
     assert!(history.set(4) && history.reads_all());
     history.check_reports(true, "all are set again");
+}
+
+#[test]
+fn a_series_of_backups_keeps_the_secrets_of_every_cluster_that_lost_its_registry() {
+    let (mut history, mut random) = (History::start(&[]), fastrand::Rng::with_seed(5));
+    let (backups, log) = (history.path("backups"), history.path("data/raft"));
+    let keep = random.usize(1..=2);
+    // Each cluster's last backup, and the values that were acknowledged before it.
+    let mut clusters = Vec::<(PathBuf, Vec<(String, String)>)>::new();
+    for n_earlier in 0..3 {
+        let (mut file, mut notes) = (PathBuf::new(), String::new());
+        for _ in 0..random.usize(keep..=keep + 1) {
+            // A backup's name has whole seconds.
+            std::thread::sleep(std::time::Duration::from_secs(1));
+            assert!(history.set(random.u64(..)));
+            let keep = format!("--keep={keep}");
+            let backup = history.allot(&["backup", text(&backups), &keep, "-o", "json"]);
+            notes.clone_from(&backup.stderr);
+            file = backup.json()["file"].as_str().unwrap().into();
+        }
+        assert_eq!(fs::read_dir(&backups).unwrap().count(), keep + n_earlier);
+        assert!(
+            clusters.iter().all(|it| notes.contains(text(&it.0))),
+            "{notes}"
+        );
+        clusters.push((file, std::mem::take(&mut history.ledger)));
+        history.stop();
+        fs::remove_dir_all(&log).unwrap();
+        history.restart(&[]);
+        eventually("the master warns", || {
+            let log = history.master.as_ref().unwrap().stderr();
+            log.contains("has lost the registry").then_some(())
+        });
+    }
+    for (n, (file, ledger)) in clusters.into_iter().enumerate() {
+        history.stop();
+        let (data, parts) = (history.path("data"), history.path(&format!("parts{n}")));
+        fs::remove_dir_all(&data).unwrap();
+        history
+            .allot(&["backup", text(&file), "--extract", text(&parts)])
+            .ok();
+        let registry = parts.join("registry.backup");
+        history
+            .allot(&["master", "restore", text(&registry), "--data", text(&data)])
+            .ok();
+        history.restart(&["--secret-file", text(&parts.join("secret"))]);
+        history.ledger = ledger;
+        assert!(history.reads_all(), "cluster {n}");
+    }
 }

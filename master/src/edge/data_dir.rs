@@ -299,6 +299,14 @@ impl MasterDataDir {
         initial_registry: MasterRegistry,
     ) -> Result<MemberDiskState, RegistryError> {
         let old = legacy_registry::find(&self.path)?;
+        if let (None, Ok(earlier)) = (&old, self.identity()) {
+            tracing::warn!(
+                "{} has lost the registry of cluster {}, so this master starts a new, empty cluster; \
+                 to get the earlier one back, stop it, and restore a backup or --join another master",
+                self.path.display(),
+                earlier.cluster_id
+            );
+        }
         let registry = match &old {
             Some(file) => legacy_registry::read(file)?,
             None => initial_registry,

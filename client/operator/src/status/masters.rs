@@ -94,7 +94,9 @@ fn problem_of(replica: &ReplicaStatus) -> Option<StatusProblem> {
         ),
         ReplicaState::Waiting => (
             "follows no current leader",
-            "start the other masters, and check the network between them".to_owned(),
+            "start the other masters, and check the network between them and that all have the \
+             same `secret`"
+                .to_owned(),
         ),
         _ => return None,
     };

@@ -59,8 +59,9 @@ impl SealedValues {
                 |path| path.to_string(),
             );
             return Some(format!(
-                "cannot decrypt {what}, because its `secret` is missing or wrong; restart it with \
-                 --secret-file {file}"
+                "cannot decrypt {what}, because its `secret` is missing or wrong; put the right one \
+                 into {} and restart it, or restart it with --secret-file {file}",
+                files.path.display()
             ));
         }
         if (files.next.as_deref()).is_some_and(|next| !self.fits(Some(next))) {
