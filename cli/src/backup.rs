@@ -53,10 +53,8 @@ fn interval(text: &str) -> Result<Duration, String> {
 
 /// Runs the command.
 pub(crate) async fn run(ctx: &CliContext, args: BackupArgs) -> anyhow::Result<ExitCode> {
-    let passphrase = args.passphrase_file.as_deref().map(Passphrase::read);
-    let passphrase = passphrase
-        .transpose()
-        .map_err(BackupError::with_exit_code)?;
+    let passphrase_file = args.passphrase_file.as_deref();
+    let passphrase = read_passphrase(passphrase_file)?;
     if args.verify || args.extract.is_some() {
         let report = read(&args.path, passphrase.as_ref(), args.extract.as_deref())?;
         print(ctx, &report)?;
@@ -71,7 +69,7 @@ pub(crate) async fn run(ctx: &CliContext, args: BackupArgs) -> anyhow::Result<Ex
     let stopped = signals::shutdown_requested()?;
     match args.every {
         Some(period) => tokio::select! {
-            ended = repeat(ctx, &options, period) => ended?,
+            ended = repeat(ctx, options, passphrase_file, period) => ended?,
             () = stopped => {}
         },
         None => tokio::select! {
@@ -110,13 +108,30 @@ async fn take(ctx: &CliContext, options: &BackupOptions) -> anyhow::Result<Backu
     created.map_err(BackupError::with_exit_code)
 }
 
+fn read_passphrase(file: Option<&Path>) -> anyhow::Result<Option<Passphrase>> {
+    let passphrase = file.map(Passphrase::read).transpose();
+    passphrase.map_err(BackupError::with_exit_code)
+}
+
 /// Takes backups until a usage error. After another failure, the next backup is still attempted.
-async fn repeat(ctx: &CliContext, options: &BackupOptions, period: Duration) -> anyhow::Result<()> {
+async fn repeat(
+    ctx: &CliContext,
+    mut options: BackupOptions,
+    passphrase_file: Option<&Path>,
+    period: Duration,
+) -> anyhow::Result<()> {
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         ticks.tick().await;
-        match take(ctx, options).await {
+        // A pipe can be read only once, and a file may have been deleted on purpose.
+        if passphrase_file.is_some_and(Path::is_file) {
+            match read_passphrase(passphrase_file) {
+                Ok(passphrase) => options.passphrase = passphrase,
+                Err(error) => output::note(&format!("the earlier passphrase stays: {error:#}")),
+            }
+        }
+        match take(ctx, &options).await {
             Ok(report) => print(ctx, &report)?,
             Err(error) if matches!(error.downcast_ref(), Some(CliError::Usage(_))) => {
                 return Err(error);
@@ -175,10 +190,15 @@ fn print(ctx: &CliContext, report: &BackupReport) -> anyhow::Result<()> {
     let (file, bytes) = (report.file.display(), size(report.bytes));
     let taken = output::format_unix_time(manifest.started_at as f64);
     let taken = taken.trim_end_matches(".000");
+    // A backup without its keys has valid checksums, and still fails `--verify`.
+    let checked = match manifest.missing.is_empty() {
+        true => "verified",
+        false => "partial, checksums verified",
+    };
     let mut lines = vec![
         (
             "file",
-            format!("{file} ({bytes}, {encryption}encrypted, verified)"),
+            format!("{file} ({bytes}, {encryption}encrypted, {checked})"),
         ),
         (
             "taken",

@@ -1,7 +1,6 @@
 //! Takes one backup: collects it, writes and verifies its file, applies the retention, and records
 //! the success with the masters.
 
-use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Read, Seek as _, Write};
 use std::num::NonZeroUsize;
@@ -262,31 +261,41 @@ fn delete_expired(
 ) -> Result<Vec<PathBuf>, BackupError> {
     let entries = std::fs::read_dir(directory).map_err(BackupError::reading(directory))?;
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-    let (mut deleted, mut notes) = (Vec::new(), BTreeMap::new());
-    // An earlier version may have written a backup that cannot be restored.
+    let (mut deleted, mut foreign, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
     let mut verify = |name: &str| {
-        let (condition, reason) = match archive::verify(&directory.join(name), passphrase) {
+        // An earlier version may have written a complete backup that cannot be restored.
+        let verified = match retention::is_complete(name) {
+            true => archive::verify(&directory.join(name), passphrase),
+            false => archive::verify_checksums(&directory.join(name), passphrase),
+        };
+        match verified {
             Ok(BackupManifest { cluster_id: id, .. }) => {
-                let reason = format!("it is a backup of another cluster, {id}");
-                let reason = (id != cluster).then_some(reason);
-                (BackupCondition::Intact(id), reason)
+                foreign.extend((id != cluster).then(|| (name.to_owned(), id.clone())));
+                BackupCondition::Intact(id)
             }
             Err(BackupError::Damaged { .. } | BackupError::NotABackup { .. }) => {
-                (BackupCondition::Damaged, None)
+                BackupCondition::Damaged
             }
-            Err(_) => {
-                let reason = "it does not pass `allot backup --verify` with these flags".to_owned();
-                (BackupCondition::Unknown, Some(reason))
+            Err(error) => {
+                unknown.push((name.to_owned(), error));
+                BackupCondition::Unknown
             }
-        };
-        notes.extend(reason.map(|it| (name.to_owned(), it)));
-        condition
+        }
     };
     let expired = retention::expired(names.collect(), (written, cluster), keep, &mut verify);
-    for (name, reason) in notes.iter().filter(|(name, _)| !expired.contains(name)) {
+    for (name, id) in foreign.iter().filter(|(name, _)| !expired.contains(name)) {
         ctx.note(&format!(
-            "{} stays, because {reason}; delete it when you no longer need it",
+            "{} stays, because it is a backup of another cluster, {id}; delete it when you no \
+             longer need it",
             directory.join(name).display()
+        ));
+    }
+    if let Some((_, error)) = unknown.first() {
+        let names = Vec::from_iter(unknown.iter().map(|(name, _)| name.as_str()));
+        ctx.note(&format!(
+            "these backups stay, because they cannot be verified: {}; delete them when you no \
+             longer need them (the first gives: {error})",
+            names.join(", ")
         ));
     }
     for name in expired {

@@ -26,10 +26,15 @@ fn is_backup(name: &str) -> bool {
         .is_some_and(|time| DateTime::strptime(TIME_FORMAT, time).is_ok())
 }
 
+/// Whether a backup with this name has all its parts.
+pub(crate) fn is_complete(name: &str) -> bool {
+    !name.ends_with(PARTIAL)
+}
+
 /// What the verification of a backup has found.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum BackupCondition {
-    /// It restores the cluster with this id.
+    /// It is an undamaged backup of the cluster with this id.
     Intact(String),
     Damaged,
     /// It may be intact, for example with another passphrase.
@@ -38,10 +43,10 @@ pub(crate) enum BackupCondition {
 
 /// The backups among a directory's `names` that are not among the newest `keep`.
 ///
-/// `written`, a backup of `cluster`, counts as the newest, even if the clock went back. Each cluster's
-/// newest complete backup that is intact always stays, so neither partial or damaged ones nor those
-/// of a new, empty cluster can displace it. So does the newest whose condition is unknown, and every
-/// such one until `cluster` has an intact backup. Other files are never selected.
+/// `written`, a backup of `cluster`, counts as the newest, even if the clock went back. Of each
+/// cluster's intact backups, the newest and the newest complete one always stay, so neither partial or
+/// damaged ones nor those of a new, empty cluster can displace them. A backup whose condition is
+/// unknown may be one of these, and stays too. Other files are never selected.
 pub(crate) fn expired(
     mut names: Vec<String>,
     (written, cluster): (&str, &str),
@@ -49,27 +54,33 @@ pub(crate) fn expired(
     verify: &mut dyn FnMut(&str) -> BackupCondition,
 ) -> Vec<String> {
     names.retain(|name| is_backup(name));
+    if names.len() <= keep.get() {
+        return Vec::new();
+    }
     names.sort_by(|a, b| (b == written, b).cmp(&(a == written, a)));
-    let mut expired = names.get(keep.get()..).unwrap_or_default().to_vec();
-    let is_complete = |name: &&String| !name.ends_with(PARTIAL);
-    let (own, mut found) = (BackupCondition::Intact(cluster.to_owned()), BTreeSet::new());
-    for name in names.iter().filter(is_complete) {
-        // Verifying takes long, so it is done only while a complete backup is at stake.
-        if !expired.iter().any(|it| is_complete(&it)) {
-            break;
-        }
-        let has_own = found.contains(&own);
-        let condition = match name {
-            _ if name == written => own.clone(),
-            _ if has_own && !expired.contains(name) => continue,
-            _ => verify(name),
+    let (mut with_any, mut with_complete) = (BTreeSet::new(), BTreeSet::new());
+    let mut expired = Vec::new();
+    for (n, name) in names.into_iter().enumerate() {
+        let (is_old, is_complete) = (n >= keep.get(), is_complete(&name));
+        let condition = if name == written {
+            BackupCondition::Intact(cluster.to_owned())
+        } else if is_old || is_complete && !with_complete.contains(cluster) {
+            verify(&name)
+        } else {
+            // Verifying takes long, and this one stays in any case.
+            continue;
         };
-        let stays = match condition {
-            BackupCondition::Intact(_) => found.insert(condition),
-            BackupCondition::Unknown => found.insert(condition) || !has_own,
+        let is_needed = match condition {
+            BackupCondition::Intact(id) => {
+                let is_newest = with_any.insert(id.clone());
+                is_complete && with_complete.insert(id) || is_newest
+            }
+            BackupCondition::Unknown => true,
             BackupCondition::Damaged => false,
         };
-        expired.retain(|it| it != name || !stays);
+        if is_old && !is_needed {
+            expired.push(name);
+        }
     }
     expired
 }
@@ -120,11 +131,20 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_backup_that_cannot_be_verified_stays() {
-        let all = [name(1, true), name(2, true), name(3, true)];
+    fn no_backup_that_cannot_be_verified_expires() {
+        let all = [name(1, true), name(2, false), name(3, true), name(4, true)];
         let mut verify = |_: &str| BackupCondition::Unknown;
-        let expired = expired(all.to_vec(), (&all[2], "a"), NonZeroUsize::MIN, &mut verify);
-        assert_eq!(expired, [name(1, true)]);
+        let expired = expired(all.to_vec(), (&all[3], "a"), NonZeroUsize::MIN, &mut verify);
+        assert_eq!(expired, [""; 0]);
+    }
+
+    #[test]
+    fn an_earlier_cluster_keeps_its_newest_and_its_newest_complete_backup() {
+        let all =
+            [(1, true), (2, true), (3, false), (4, false), (5, true)].map(|(n, it)| name(n, it));
+        let mut verify = |_: &str| BackupCondition::Intact("earlier".to_owned());
+        let expired = expired(all.to_vec(), (&all[4], "a"), NonZeroUsize::MIN, &mut verify);
+        assert_eq!(expired, [name(3, false), name(1, true)]);
     }
 
     #[test]

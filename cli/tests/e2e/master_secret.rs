@@ -304,3 +304,34 @@ fn a_series_of_backups_keeps_the_secrets_of_every_cluster_that_lost_its_registry
         assert!(history.reads_all(), "cluster {n}");
     }
 }
+
+#[test]
+fn a_schedule_follows_a_new_passphrase_and_keeps_the_backups_of_the_old_one() {
+    let history = History::start(&[]);
+    let [backups, current, old, new] =
+        ["backups", "current", "old", "new"].map(|it| history.path(it));
+    fs::write(&old, "the old passphrase").unwrap();
+    fs::write(&new, "the new passphrase").unwrap();
+    fs::copy(&old, &current).unwrap();
+    let master = format!("--master=http://127.0.0.1:{}", history.port);
+    let mut every = command(&["backup", text(&backups), "--every=1s", "--keep=1", &master]);
+    every.args(["--passphrase-file", text(&current)]);
+    let mut every = ComponentProcess::start_command(every);
+    every.line("verified");
+    fs::copy(&new, &current).unwrap();
+    eventually("the old backup is named", || {
+        every.stderr().contains("stay, because").then_some(())
+    });
+    assert_eq!(every.terminate(), 0);
+    for passphrase in [old, new] {
+        let verifies = |file: PathBuf| {
+            let args = ["--verify", "--passphrase-file", text(&passphrase)];
+            history
+                .allot(&[&["backup", text(&file)], &args[..]].concat())
+                .code
+                == 0
+        };
+        let mut files = fs::read_dir(&backups).unwrap().map(|it| it.unwrap().path());
+        assert!(files.any(verifies), "{}", passphrase.display());
+    }
+}
