@@ -11,7 +11,7 @@ pub(crate) enum ClusterMismatch {
     #[error(
         "master {address} belongs to cluster {master_cluster}, and this framework to cluster {framework_cluster}; check \
          the masters' addresses. If the registry of the framework's own cluster is permanently \
-         lost, start the new master with --succeeds {framework_cluster}"
+         lost, restore a backup, or start the new master with --succeeds {framework_cluster}"
     )]
     OtherCluster {
         address: String,

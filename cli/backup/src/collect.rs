@@ -102,7 +102,8 @@ impl PartCollector<'_> {
             (SecretFit::Except(n), _) => {
                 self.record(kind, "", Ok(()))?;
                 let reason = anyhow::anyhow!(
-                    "another `secret` has encrypted {n} of the stored secrets (see `allot status`)"
+                    "the leader's `secret` is included, but not the one that has encrypted {n} of \
+                     the stored secrets; see `allot status`"
                 );
                 self.record(kind, "", Err(reason))
             }

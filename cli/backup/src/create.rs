@@ -124,7 +124,7 @@ pub async fn create(
         BackupTarget::Directory {
             keep: Some(keep), ..
         } => {
-            let written = (name.as_str(), manifest.cluster_id.as_str());
+            let written = (name.as_str(), &manifest);
             delete_expired(ctx, &directory, written, keep, options.passphrase.as_ref())?
         }
         BackupTarget::Directory { keep: None, .. } | BackupTarget::File(_) => Vec::new(),
@@ -255,7 +255,7 @@ fn write_draft(
 fn delete_expired(
     ctx: &ClusterClient,
     directory: &Path,
-    (written, cluster): (&str, &str),
+    (written, manifest): (&str, &BackupManifest),
     keep: NonZeroUsize,
     passphrase: Option<&Passphrase>,
 ) -> Result<Vec<PathBuf>, BackupError> {
@@ -269,9 +269,11 @@ fn delete_expired(
             false => archive::verify_checksums(&directory.join(name), passphrase),
         };
         match verified {
-            Ok(BackupManifest { cluster_id: id, .. }) => {
-                foreign.extend((id != cluster).then(|| (name.to_owned(), id.clone())));
-                BackupCondition::Intact(id)
+            Ok(found) => {
+                if found.cluster_id != manifest.cluster_id {
+                    foreign.push((name.to_owned(), found.cluster_id.clone()));
+                }
+                BackupCondition::Intact(found)
             }
             Err(BackupError::Damaged { .. } | BackupError::NotABackup { .. }) => {
                 BackupCondition::Damaged
@@ -282,7 +284,7 @@ fn delete_expired(
             }
         }
     };
-    let expired = retention::expired(names.collect(), (written, cluster), keep, &mut verify);
+    let expired = retention::expired(names.collect(), (written, manifest), keep, &mut verify);
     for (name, id) in foreign.iter().filter(|(name, _)| !expired.contains(name)) {
         ctx.note(&format!(
             "{} stays, because it is a backup of another cluster, {id}; delete it when you no \

@@ -6,6 +6,8 @@ use std::num::NonZeroUsize;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 
+use crate::manifest::{BackupManifest, BackupPart, BackupPartKind};
+
 const PREFIX: &str = "allot-";
 /// UTC, so that the names sort by time.
 const TIME_FORMAT: &str = "%Y-%m-%dT%H%M%SZ";
@@ -34,22 +36,30 @@ pub(crate) fn is_complete(name: &str) -> bool {
 /// What the verification of a backup has found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum BackupCondition {
-    /// It is an undamaged backup of the cluster with this id.
-    Intact(String),
+    Intact(BackupManifest),
     Damaged,
     /// It may be intact, for example with another passphrase.
     Unknown,
 }
 
+/// What a newer backup must have to replace this part. Another secret replaces none.
+fn identity(part: &BackupPart) -> String {
+    match part.kind {
+        BackupPartKind::Keys => part.sha256.clone(),
+        _ => part.path.clone(),
+    }
+}
+
 /// The backups among a directory's `names` that are not among the newest `keep`.
 ///
-/// `written`, a backup of `cluster`, counts as the newest, even if the clock went back. Of each
-/// cluster's intact backups, the newest and the newest complete one always stay, so neither partial or
-/// damaged ones nor those of a new, empty cluster can displace them. A backup whose condition is
-/// unknown may be one of these, and stays too. Other files are never selected.
+/// `written`, which has `manifest`, counts as the newest, even if the clock went back. Each cluster's
+/// newest complete backup that is intact always stays, and so does every later one with the newest
+/// copy of a part. So neither partial or damaged ones nor those of a new, empty cluster can displace
+/// them. A backup whose condition is unknown may be one of these, and stays too. Other files are
+/// never selected.
 pub(crate) fn expired(
     mut names: Vec<String>,
-    (written, cluster): (&str, &str),
+    (written, manifest): (&str, &BackupManifest),
     keep: NonZeroUsize,
     verify: &mut dyn FnMut(&str) -> BackupCondition,
 ) -> Vec<String> {
@@ -58,22 +68,28 @@ pub(crate) fn expired(
         return Vec::new();
     }
     names.sort_by(|a, b| (b == written, b).cmp(&(a == written, a)));
-    let (mut with_any, mut with_complete) = (BTreeSet::new(), BTreeSet::new());
+    let (mut kept_parts, mut with_complete) = (BTreeSet::new(), BTreeSet::new());
     let mut expired = Vec::new();
     for (n, name) in names.into_iter().enumerate() {
-        let (is_old, is_complete) = (n >= keep.get(), is_complete(&name));
+        let is_old = n >= keep.get();
         let condition = if name == written {
-            BackupCondition::Intact(cluster.to_owned())
-        } else if is_old || is_complete && !with_complete.contains(cluster) {
+            BackupCondition::Intact(manifest.clone())
+        } else if is_old || !with_complete.contains(&manifest.cluster_id) {
             verify(&name)
         } else {
             // Verifying takes long, and this one stays in any case.
             continue;
         };
         let is_needed = match condition {
-            BackupCondition::Intact(id) => {
-                let is_newest = with_any.insert(id.clone());
-                is_complete && with_complete.insert(id) || is_newest
+            BackupCondition::Intact(it) if with_complete.contains(&it.cluster_id) => false,
+            BackupCondition::Intact(it) if is_complete(&name) => {
+                with_complete.insert(it.cluster_id)
+            }
+            BackupCondition::Intact(it) => {
+                let n_before = kept_parts.len();
+                let of_cluster = |part| (it.cluster_id.clone(), identity(part));
+                kept_parts.extend(it.parts.iter().map(of_cluster));
+                kept_parts.len() > n_before
             }
             BackupCondition::Unknown => true,
             BackupCondition::Damaged => false,
@@ -87,18 +103,36 @@ pub(crate) fn expired(
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     fn name(second: i64, is_complete: bool) -> String {
         file_name(Timestamp::from_second(second).unwrap(), is_complete)
     }
 
+    fn manifest(cluster: &str, frameworks: &[&str]) -> BackupManifest {
+        let part = |kind: BackupPartKind, name: &str| BackupPart {
+            kind,
+            name: name.to_owned(),
+            path: kind.path(name),
+            bytes: 0,
+            sha256: String::new(),
+        };
+        let frameworks = (frameworks.iter()).map(|name| part(BackupPartKind::Framework, name));
+        BackupManifest {
+            cluster_id: cluster.to_owned(),
+            parts: Vec::from_iter(frameworks.chain([part(BackupPartKind::Registry, "")])),
+            ..BackupManifest::default()
+        }
+    }
+
     fn expired_of(names: &[String], written: &str, keep: usize) -> Vec<String> {
         expired(
             names.to_vec(),
-            (written, "a"),
+            (written, &manifest("a", &[])),
             keep.try_into().unwrap(),
-            &mut |_| BackupCondition::Intact("a".to_owned()),
+            &mut |_| BackupCondition::Intact(manifest("a", &[])),
         )
     }
 
@@ -124,9 +158,14 @@ mod tests {
         let all = [name(1, true), name(2, true), name(3, true), name(4, false)];
         let mut verify = |it: &str| match it == all[2] {
             true => BackupCondition::Damaged,
-            false => BackupCondition::Intact("a".to_owned()),
+            false => BackupCondition::Intact(manifest("a", &[])),
         };
-        let expired = expired(all.to_vec(), (&all[3], "a"), NonZeroUsize::MIN, &mut verify);
+        let expired = expired(
+            all.to_vec(),
+            (&all[3], &manifest("a", &[])),
+            NonZeroUsize::MIN,
+            &mut verify,
+        );
         assert_eq!(expired, [name(3, true), name(1, true)]);
     }
 
@@ -134,7 +173,12 @@ mod tests {
     fn no_backup_that_cannot_be_verified_expires() {
         let all = [name(1, true), name(2, false), name(3, true), name(4, true)];
         let mut verify = |_: &str| BackupCondition::Unknown;
-        let expired = expired(all.to_vec(), (&all[3], "a"), NonZeroUsize::MIN, &mut verify);
+        let expired = expired(
+            all.to_vec(),
+            (&all[3], &manifest("a", &[])),
+            NonZeroUsize::MIN,
+            &mut verify,
+        );
         assert_eq!(expired, [""; 0]);
     }
 
@@ -142,9 +186,40 @@ mod tests {
     fn an_earlier_cluster_keeps_its_newest_and_its_newest_complete_backup() {
         let all =
             [(1, true), (2, true), (3, false), (4, false), (5, true)].map(|(n, it)| name(n, it));
-        let mut verify = |_: &str| BackupCondition::Intact("earlier".to_owned());
-        let expired = expired(all.to_vec(), (&all[4], "a"), NonZeroUsize::MIN, &mut verify);
+        let mut verify = |_: &str| BackupCondition::Intact(manifest("earlier", &[]));
+        let expired = expired(
+            all.to_vec(),
+            (&all[4], &manifest("a", &[])),
+            NonZeroUsize::MIN,
+            &mut verify,
+        );
         assert_eq!(expired, [name(3, false), name(1, true)]);
+    }
+
+    #[test]
+    fn the_last_copy_of_each_framework_outlives_any_series_of_outages() {
+        const FRAMEWORKS: [&str; 3] = ["batch", "functions", "pools"];
+        // Each octal digit of `series` has one bit for each framework that responds to a backup.
+        for (series, keep) in (0..0o1_0000).flat_map(|series| [(series, 1), (series, 2)]) {
+            let (mut directory, mut last_copies) = (BTreeMap::new(), BTreeMap::new());
+            for second in 0..4 {
+                let is_up = |n: &usize| (series >> (3 * second) >> n) & 1 == 1;
+                let up = Vec::from_iter((0..3).filter(is_up).map(|n| FRAMEWORKS[n]));
+                let (written, contents) = (name(second, up.len() == 3), manifest("a", &up));
+                directory.insert(written.clone(), contents.clone());
+                last_copies.extend(up.iter().map(|it| (*it, written.clone())));
+                let expired = expired(
+                    directory.keys().cloned().collect(),
+                    (&written, &contents),
+                    keep.try_into().unwrap(),
+                    &mut |it| BackupCondition::Intact(directory[it].clone()),
+                );
+                directory.retain(|it, _| !expired.contains(it));
+                let has_all = last_copies.values().all(|it| directory.contains_key(it));
+                assert!(has_all, "{series:o}, keep {keep}");
+                assert!(up.len() < 3 || directory.len() <= keep, "{series:o}");
+            }
+        }
     }
 
     #[test]

@@ -335,3 +335,37 @@ fn a_schedule_follows_a_new_passphrase_and_keeps_the_backups_of_the_old_one() {
         assert!(files.any(verifies), "{}", passphrase.display());
     }
 }
+
+#[test]
+fn a_series_of_partial_backups_keeps_every_secret_that_a_value_needs() {
+    let (mut history, mut random) = (History::start(&[]), fastrand::Rng::with_seed(6));
+    assert!((0..4).all(|value| history.set(value)));
+    let (backups, file) = (history.path("backups"), history.path("data/secret"));
+    history.ledger.clear();
+    // Each of these has encrypted one of the values.
+    let mut secrets = Vec::new();
+    for value in 0..3 {
+        history.stop();
+        Mishap::Replaced.apply(&file, &mut random);
+        history.restart(&[]);
+        assert!(history.set(value));
+        secrets.push(fs::read_to_string(&file).unwrap().trim().to_owned());
+        for _ in 0..random.usize(1..=2) {
+            // A backup's name has whole seconds.
+            std::thread::sleep(std::time::Duration::from_secs(1));
+            let back_up = ["backup", text(&backups), "--keep=1", "--allow-missing"];
+            history.allot(&back_up).ok();
+        }
+    }
+    let mut kept = Vec::new();
+    for (n, backup) in fs::read_dir(&backups).unwrap().enumerate() {
+        let (backup, parts) = (backup.unwrap().path(), history.path(&format!("parts{n}")));
+        let extract = ["backup", text(&backup), "--extract", text(&parts)];
+        history.allot(&extract).ok();
+        let secret = fs::read_to_string(parts.join("secret")).unwrap();
+        kept.push(secret.trim().to_owned());
+    }
+    kept.sort();
+    secrets.sort();
+    assert_eq!(kept, secrets);
+}

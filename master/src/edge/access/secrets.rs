@@ -90,7 +90,7 @@ impl AccessService {
         let value = value.ok_or_else(|| {
             Status::failed_precondition(format!(
                 "secret {path} cannot be decrypted with the masters' `secret` file; restore the \
-                 file that they had when it was stored, or set the secret again"
+                 file that they had when it was stored, as `allot status` describes"
             ))
         })?;
         Ok(value.into())
