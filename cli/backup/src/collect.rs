@@ -12,7 +12,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use allotment_framework_sdk::runtime::replication::{self, GroupRegistry, ReplicationError};
+use allotment_framework_sdk::runtime::replication::{
+    self, GroupRegistry, ReplicaGroup, ReplicationError,
+};
 use allotment_master::edge::BACKUP_FILE_METADATA;
 use allotment_master::internal::SecretFit;
 use allotment_operator::internal::master;
@@ -66,6 +68,10 @@ impl PartCollector<'_> {
             let to = self.staging.join(BackupPartKind::Framework.path(&name));
             let copied = copy_framework(ctx, &name, &to).await;
             self.record(BackupPartKind::Framework, &name, copied)?;
+            // If it were read first, a new group's data could pass for a copy of the old group's.
+            // Without it, this backup only replaces fewer older ones.
+            let group = replica_group(ctx, &name).await.unwrap_or_default();
+            (self.manifest.replica_groups).extend(group.map(|group| (name, group.id)));
         }
         self.copy_kubernetes().await?;
         let leader = self.copy_registry().await?;
@@ -120,21 +126,14 @@ impl PartCollector<'_> {
         name: &str,
         copied: anyhow::Result<()>,
     ) -> Result<(), BackupError> {
-        let name = name.to_owned();
         match copied {
-            Ok(()) => self.manifest.parts.push(BackupPart {
-                kind,
-                path: kind.path(&name),
-                name,
-                bytes: 0,
-                sha256: String::new(),
-            }),
+            Ok(()) => self.manifest.parts.push(BackupPart::new(kind, name)),
             Err(error) if is_local(&error) => {
                 let advice = "cannot stage the backup; set TMPDIR to a directory with room for it";
                 return Err(error.context(advice).into());
             }
             Err(error) => {
-                let reason = format!("{error:#}");
+                let (name, reason) = (name.to_owned(), format!("{error:#}"));
                 (self.manifest.missing).push(MissingPart { kind, name, reason });
             }
         }
@@ -292,9 +291,13 @@ fn select_stateful(
         .collect()
 }
 
+async fn replica_group(ctx: &ClusterClient, name: &str) -> anyhow::Result<Option<ReplicaGroup>> {
+    Ok(GroupRegistry::new(&ctx.masters, name)?.read().await?)
+}
+
 /// Copies a framework's data directory from its leader, and waits for a takeover if it has replicas.
 async fn copy_framework(ctx: &ClusterClient, name: &str, to: &Path) -> anyhow::Result<()> {
-    let group = GroupRegistry::new(&ctx.masters, name)?.read().await?;
+    let group = replica_group(ctx, name).await?;
     let can_take_over = group.is_some_and(|group| group.n_in_sync() > 1);
     let start = clock::now();
     loop {

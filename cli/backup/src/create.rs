@@ -1,6 +1,7 @@
 //! Takes one backup: collects it, writes and verifies its file, applies the retention, and records
 //! the success with the masters.
 
+use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Read, Seek as _, Write};
 use std::num::NonZeroUsize;
@@ -10,8 +11,6 @@ use std::sync::{Arc, Weak};
 
 use allotment_files::internal::{Draft, FileMode};
 use allotment_operator::ClusterClient;
-use allotment_proto::allot::store_client::StoreClient;
-use allotment_proto::allot::{StoreCommitRequest, StoreOperation};
 use anyhow::Context as _;
 use jiff::Timestamp;
 use serde::Serialize;
@@ -21,11 +20,8 @@ use crate::cipher::Passphrase;
 use crate::collect::PartCollector;
 use crate::error::BackupError;
 use crate::manifest::{BackupManifest, BackupPartKind, ExcludedData, FORMAT};
-use crate::retention::BackupCondition;
-use crate::{archive, retention};
-
-/// The namespace and key of the last complete backup in the masters' store.
-const LAST_BACKUP: (&str, &str) = ("allotment/backups", "last");
+use crate::retention::ClusterHistory;
+use crate::{archive, records, retention, rotation};
 
 /// Where a backup is written.
 #[derive(Debug, Clone)]
@@ -80,7 +76,9 @@ pub async fn create(
     let staging = archive::scratch_directory()?;
 
     let started_at = Timestamp::now();
+    let is_series = matches!(options.target, BackupTarget::Directory { .. });
     let manifest = BackupManifest {
+        id: is_series.then(|| uuid::Uuid::new_v4().simple().to_string()),
         format: FORMAT,
         version: allotment_proto::VERSION.to_owned(),
         started_at: started_at.as_second(),
@@ -95,13 +93,6 @@ pub async fn create(
     }
     manifest.not_included.extend(volumes.await);
 
-    let name = retention::file_name(started_at, is_complete);
-    let file = match &options.target {
-        BackupTarget::File(file) => {
-            std::path::absolute(file).map_err(BackupError::writing(file))?
-        }
-        BackupTarget::Directory { .. } => directory.join(&name),
-    };
     let waiter = Arc::new(());
     let (passphrase, weak_waiter) = (options.passphrase.clone(), Arc::downgrade(&waiter));
     let writing = move || {
@@ -115,28 +106,48 @@ pub async fn create(
     };
     let written = tokio::task::spawn_blocking(writing).await;
     let (mut draft, manifest) = written.context("the backup's writer failed")??;
+    let time = match is_series {
+        true => free_second(&directory, started_at).await,
+        false => started_at,
+    };
+    let name = retention::file_name(time, is_complete);
+    // The record comes first, so that a signal leaves no file without one.
+    let recorded = match &manifest.id {
+        Some(id) => records::add(ctx, id).await,
+        None => Ok(BTreeSet::new()),
+    };
+    let file = match &options.target {
+        BackupTarget::File(file) => {
+            std::path::absolute(file).map_err(BackupError::writing(file))?
+        }
+        BackupTarget::Directory { .. } => directory.join(&name),
+    };
     let unwritable = BackupError::writing(&file);
     draft.set_destination(&file);
     let persisted = draft.commit().map_err(unwritable)?;
     let bytes = persisted.metadata().map_err(unwritable)?.len();
 
+    let unrecorded = || {
+        let state = if is_complete { "complete" } else { "written" };
+        let file = file.display();
+        format!("{file} is {state}, but the masters have not recorded it")
+    };
+    let recorded = recorded.with_context(unrecorded)?;
     let deleted = match options.target {
         BackupTarget::Directory {
             keep: Some(keep), ..
         } => {
-            let written = (name.as_str(), &manifest);
-            delete_expired(ctx, &directory, written, keep, options.passphrase.as_ref())?
+            let history = ClusterHistory {
+                latest: &manifest,
+                recorded: &recorded,
+            };
+            let (written, passphrase) = ((name.as_str(), history), options.passphrase.as_ref());
+            rotation::delete_expired(ctx, &directory, written, keep, passphrase).await?
         }
         BackupTarget::Directory { keep: None, .. } | BackupTarget::File(_) => Vec::new(),
     };
     if is_complete {
-        let unrecorded = || {
-            format!(
-                "{} is complete, but the masters have not recorded it",
-                file.display()
-            )
-        };
-        (record_success(ctx, &file, bytes).await).with_context(unrecorded)?;
+        (records::set_last(ctx, &file, bytes).await).with_context(unrecorded)?;
     }
     Ok(BackupReport {
         file,
@@ -176,6 +187,18 @@ async fn collect(
     };
     let collected = tokio::task::spawn_blocking(collecting).await;
     collected.context("the backup's collector failed")?
+}
+
+/// Waits for a second in which the directory has no backup. A name from the future would not do,
+/// because the next backup could then sort before this one.
+async fn free_second(directory: &Path, mut time: Timestamp) -> Timestamp {
+    let exists =
+        |time, is_complete| (directory.join(retention::file_name(time, is_complete))).exists();
+    while exists(time, true) || exists(time, false) {
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        time = Timestamp::now();
+    }
+    time
 }
 
 /// The absolute directory of the backup's file. A target directory is created.
@@ -250,84 +273,4 @@ fn write_draft(
     let mut input = open().map_err(unwritable)?;
     let manifest = archive::read(&path, &mut input, passphrase, None)?;
     Ok((draft, manifest))
-}
-
-fn delete_expired(
-    ctx: &ClusterClient,
-    directory: &Path,
-    (written, manifest): (&str, &BackupManifest),
-    keep: NonZeroUsize,
-    passphrase: Option<&Passphrase>,
-) -> Result<Vec<PathBuf>, BackupError> {
-    let entries = std::fs::read_dir(directory).map_err(BackupError::reading(directory))?;
-    let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-    let (mut deleted, mut foreign, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
-    let mut verify = |name: &str| {
-        // An earlier version may have written a complete backup that cannot be restored.
-        let verified = match retention::is_complete(name) {
-            true => archive::verify(&directory.join(name), passphrase),
-            false => archive::verify_checksums(&directory.join(name), passphrase),
-        };
-        match verified {
-            Ok(found) => {
-                if found.cluster_id != manifest.cluster_id {
-                    foreign.push((name.to_owned(), found.cluster_id.clone()));
-                }
-                BackupCondition::Intact(found)
-            }
-            Err(BackupError::Damaged { .. } | BackupError::NotABackup { .. }) => {
-                BackupCondition::Damaged
-            }
-            Err(error) => {
-                unknown.push((name.to_owned(), error));
-                BackupCondition::Unknown
-            }
-        }
-    };
-    let expired = retention::expired(names.collect(), (written, manifest), keep, &mut verify);
-    for (name, id) in foreign.iter().filter(|(name, _)| !expired.contains(name)) {
-        ctx.note(&format!(
-            "{} stays, because it is a backup of another cluster, {id}; delete it when you no \
-             longer need it",
-            directory.join(name).display()
-        ));
-    }
-    if let Some((_, error)) = unknown.first() {
-        let names = Vec::from_iter(unknown.iter().map(|(name, _)| name.as_str()));
-        ctx.note(&format!(
-            "these backups stay, because they cannot be verified: {}; delete them when you no \
-             longer need them (the first gives: {error})",
-            names.join(", ")
-        ));
-    }
-    for name in expired {
-        let file = directory.join(name);
-        match std::fs::remove_file(&file) {
-            // Another machine writes to the same directory.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(BackupError::writing(&file)(error)),
-            Ok(()) => deleted.push(file),
-        }
-    }
-    Ok(deleted)
-}
-
-async fn record_success(ctx: &ClusterClient, file: &Path, bytes: u64) -> anyhow::Result<()> {
-    let record = serde_json::json!({
-        "finished_at": Timestamp::now().as_second(),
-        "file": file.to_string_lossy(),
-        "host": allotment_operator::host::hostname(),
-        "bytes": bytes,
-    });
-    let (namespace, key) = LAST_BACKUP;
-    let request = StoreCommitRequest {
-        namespace: namespace.to_owned(),
-        operations: vec![StoreOperation {
-            key: key.to_owned(),
-            value: Some(record.to_string().into_bytes().into()),
-            ..StoreOperation::default()
-        }],
-    };
-    let committed = StoreClient::new(ctx.leader().await?).commit(request).await;
-    committed.map(drop).map_err(|status| ctx.refused(&status))
 }

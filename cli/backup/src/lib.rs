@@ -2,7 +2,9 @@
 //!
 //! - [`create`]: takes a backup. `collect` copies the cluster's parts into a staging directory.
 //! - [`verify`], `archive`: the file, a gzipped tar archive that ends with its [`BackupManifest`].
-//! - `cipher`: its optional encryption. `retention`: the backups that a directory keeps.
+//! - `cipher`: its optional encryption.
+//! - `retention` chooses the backups that a directory keeps, by the masters' `records` of them, and
+//!   `rotation` deletes the others.
 //! - [`restore`]: turns a file into data directories. `registry` and `audit` adapt the masters'
 //!   parts, and [`restore_kubernetes`] finishes once the cluster runs.
 //!
@@ -18,9 +20,11 @@ mod error;
 #[cfg_attr(not(feature = "kubernetes"), path = "without_kubernetes.rs")]
 mod kubernetes;
 mod manifest;
+mod records;
 mod registry;
 mod restore;
 mod retention;
+mod rotation;
 
 pub use archive::verify;
 pub use cipher::Passphrase;

@@ -1,5 +1,6 @@
 //! The description of a backup, which is the last entry of its file.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -28,6 +29,12 @@ pub struct BackupManifest {
     pub missing: Vec<MissingPart>,
     /// The data that no backup contains.
     pub not_included: Vec<ExcludedData>,
+    /// The name of the masters' record of it. Only a backup into a directory has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) id: Option<String>,
+    /// The id of each framework's replica group, which a forced start replaces.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) replica_groups: BTreeMap<String, String>,
 }
 
 /// One top-level file or directory of the archive.
@@ -78,6 +85,19 @@ pub struct ExcludedData {
     /// A category, such as `volume`.
     pub kind: String,
     pub description: String,
+}
+
+impl BackupPart {
+    /// Writing the archive fills in the size and the checksum.
+    pub(crate) fn new(kind: BackupPartKind, name: &str) -> Self {
+        Self {
+            kind,
+            name: name.to_owned(),
+            path: kind.path(name),
+            bytes: 0,
+            sha256: String::new(),
+        }
+    }
 }
 
 impl ExcludedData {
@@ -137,7 +157,10 @@ impl BackupPartKind {
 impl fmt::Display for MissingPart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let label = self.kind.label(&self.name);
-        write!(f, "the {label} could not be copied ({})", self.reason)
+        match self.kind {
+            BackupPartKind::Keys => write!(f, "the {label} are incomplete ({})", self.reason),
+            _ => write!(f, "the {label} could not be copied ({})", self.reason),
+        }
     }
 }
 

@@ -266,8 +266,6 @@ fn a_series_of_backups_keeps_the_secrets_of_every_cluster_that_lost_its_registry
     for n_earlier in 0..3 {
         let (mut file, mut notes) = (PathBuf::new(), String::new());
         for _ in 0..random.usize(keep..=keep + 1) {
-            // A backup's name has whole seconds.
-            std::thread::sleep(std::time::Duration::from_secs(1));
             assert!(history.set(random.u64(..)));
             let keep = format!("--keep={keep}");
             let backup = history.allot(&["backup", text(&backups), &keep, "-o", "json"]);
@@ -351,8 +349,6 @@ fn a_series_of_partial_backups_keeps_every_secret_that_a_value_needs() {
         assert!(history.set(value));
         secrets.push(fs::read_to_string(&file).unwrap().trim().to_owned());
         for _ in 0..random.usize(1..=2) {
-            // A backup's name has whole seconds.
-            std::thread::sleep(std::time::Duration::from_secs(1));
             let back_up = ["backup", text(&backups), "--keep=1", "--allow-missing"];
             history.allot(&back_up).ok();
         }

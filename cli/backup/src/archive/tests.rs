@@ -13,18 +13,11 @@ fn sample(format: u32) -> (Vec<u8>, BackupManifest) {
     let writable = Permissions::from_mode(0o666);
     std::fs::set_permissions(staging.path().join(long_path()), writable).unwrap();
     std::fs::write(staging.path().join("registry.backup"), "records").unwrap();
-    let part = |kind: BackupPartKind, name: &str| BackupPart {
-        kind,
-        name: name.to_owned(),
-        path: kind.path(name),
-        bytes: 0,
-        sha256: String::new(),
-    };
     let mut manifest = BackupManifest {
         format,
         parts: vec![
-            part(BackupPartKind::Framework, "batch"),
-            part(BackupPartKind::Registry, ""),
+            BackupPart::new(BackupPartKind::Framework, "batch"),
+            BackupPart::new(BackupPartKind::Registry, ""),
         ],
         ..BackupManifest::default()
     };

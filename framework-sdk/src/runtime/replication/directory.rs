@@ -414,8 +414,7 @@ impl ReplicatedDirectory {
         let GroupRecord { group, version, .. } = membership.registry.record().await?;
         if is_forced {
             warn!(
-                "{FORCE_START_FILE} exists; this directory replaces any state that the masters know. \
-                 If you may need that state, copy a backup aside before `allot backup --keep` deletes it"
+                "{FORCE_START_FILE} exists; this directory replaces any state that the masters know"
             );
             let tree = self.0.tree.clone();
             // A new id makes it a new group, so the other replicas keep their data.
