@@ -133,6 +133,9 @@ async fn participate<S: Service>(
                 }
                 let end = lead(process, location, election, stop).await;
                 yielded = None;
+                if let Some(directory) = process.service.directory() {
+                    directory.check_not_rescued().await?;
+                }
                 // Another replica takes over after an error that a sick disk explains.
                 let sickness = (process.service.directory()).and_then(|it| it.abandon_if_sick());
                 let end = match (end, sickness) {

@@ -78,6 +78,13 @@ fn scrub(
     loop {
         pace.wait_for_next_pass();
         while let Some(replica) = running() {
+            // A log without its master's identity could not be used, so none is written.
+            if directory.try_exists().is_ok_and(|it| !it) {
+                let detail = "the data directory has been deleted or moved; move it back, or run \
+                              `allot backup` before this master stops";
+                disk.report(DiskFaultKind::Damaged, detail);
+                break;
+            }
             // The first failure may come from a snapshot that replaces the files meanwhile.
             match verify(&log).or_else(|_| verify(&log)) {
                 Ok(len) => {
@@ -110,14 +117,24 @@ fn scrub(
 
 /// Reads the log and the snapshot from the disk itself, and returns their size.
 fn verify(log: &Path) -> Result<usize, RaftStoreError> {
-    let Ok(entries) = std::fs::read_dir(log) else {
+    // This creates the directory again if it was deleted, so that the log can be rewritten.
+    let Ok((mut directory, entries)) =
+        DiskDirectory::open(log).and_then(|it| Ok((it, std::fs::read_dir(log)?)))
+    else {
         return Ok(0);
     };
-    let files = entries.filter_map(|entry| std::fs::File::open(entry.ok()?.path()).ok());
-    files.for_each(|file| drop_cache(&file, 0, 0));
-    let Ok(mut directory) = DiskDirectory::open(log) else {
-        return Ok(0);
-    };
+    let mut has_log = false;
+    for entry in entries.flatten() {
+        has_log |= entry.file_name().as_encoded_bytes().starts_with(b"log-");
+        let _unreadable = std::fs::File::open(entry.path()).map(|it| drop_cache(&it, 0, 0));
+    }
+    if !has_log {
+        return Err(RaftStoreError::Io {
+            action: "find",
+            file: format!("in `{LOG_DIRECTORY}`"),
+            source: std::io::ErrorKind::NotFound.into(),
+        });
+    }
     StoreExtent::read(&mut directory).map_or(Ok(0), |extent| extent.verify(&mut directory))
 }
 

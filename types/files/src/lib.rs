@@ -14,7 +14,7 @@ pub mod internal {
     pub use crate::draft::{
         Draft, FileMode, create_once, is_draft, replace, replace_unsynced, sync_directory,
     };
-    pub use crate::spare::earlier::{earlier_files, keep_earlier};
+    pub use crate::spare::earlier::{earlier_files, keep_earlier, next_earlier_file};
     pub use crate::spare::format::{read_spare, write_spare};
     pub use crate::spare::v0_3::upgrade_master_spare;
     pub use crate::spare::word::{repair_id, repair_name};

@@ -33,8 +33,12 @@ impl DatabaseCommitter {
     /// Blocks until every in-sync replica has the transaction. Readers see it only then.
     ///
     /// # Errors
-    /// The local disk failed, or the term has ended.
+    /// The local disk failed, the database's file was deleted, or the term has ended.
     pub fn commit(&self, transaction: redb::WriteTransaction) -> Result<(), redb::CommitError> {
+        if let Some(log) = &self.log {
+            let checked = log.rescue_if_deleted();
+            checked.map_err(|error| redb::StorageError::Io(io::Error::other(error)))?;
+        }
         let next = self
             .log
             .as_ref()

@@ -118,8 +118,11 @@ impl CheckedFile {
     }
 
     /// Whether it has lost its name, so that the next start would not find what is written to it.
-    pub(super) fn is_deleted(&self) -> bool {
-        self.file.metadata().is_ok_and(|it| it.nlink() == 0)
+    pub(super) fn is_deleted(&self, path: &Path) -> bool {
+        // Some network file systems count no links, so the inode decides.
+        self.file.metadata().is_ok_and(|own| {
+            own.nlink() == 0 && !path.metadata().is_ok_and(|it| it.ino() == own.ino())
+        })
     }
 
     pub(super) fn close(&self) {

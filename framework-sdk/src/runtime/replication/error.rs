@@ -11,11 +11,11 @@ use crate::StoreError;
 pub enum ReplicationError {
     /// Starting would silently lose the state that the masters know of.
     #[error(
-        "the data directory {} is empty, but the masters know an earlier state of {framework}, on \
-         {replicas}. To recover, do one of these: mount the disk or correct --data; pass --replica \
-         to copy the state from a running leader; restore this part of a backup (`allot backup \
-         --extract`), or all of it (`allot setup --restore`, `allot local --restore`); or run \
-         `touch {}` to start without that state",
+        "the data directory {} is empty or lacks its database, but the masters know an earlier \
+         state of {framework}, on {replicas}. To recover, do one of these: mount the disk or correct \
+         --data; pass --replica to copy the state from a running leader; restore this part of a \
+         backup (`allot backup --extract`), or all of it (`allot setup --restore`, `allot local \
+         --restore`); or run `touch {}` to start without that state",
         directory.display(), directory.join(FORCE_START_FILE).display()
     )]
     EmptyDirectory {

@@ -32,6 +32,7 @@ mod local;
 mod log;
 mod position;
 mod registry;
+mod rescue;
 mod scrub;
 mod sender;
 mod server;

@@ -11,6 +11,7 @@ use super::checked_file::CheckedFile;
 use super::directory::{ReplicatedDirectory, SharedDirectory};
 use super::error::ReplicationError;
 use super::lock;
+use super::rescue::DELETED;
 use super::tree::BLOCK_LEN;
 
 impl ReplicatedDirectory {
@@ -51,9 +52,11 @@ fn pass(
 ) -> Option<Result<(), ReplicationError>> {
     for offset in (0..).step_by(BLOCK_LEN) {
         let (directory, file) = owned(shared)?;
-        if file.is_deleted() && directory.has_substitute() {
-            let detail = "the database has been deleted or replaced";
-            directory.0.tree.disk.report(DiskFaultKind::Damaged, detail);
+        if let Some(Err(error)) = directory.log().map(|log| log.rescue_if_deleted()) {
+            return Some(Err(error));
+        }
+        if file.is_deleted(&directory.0.tree.main_file()) && directory.has_substitute() {
+            (directory.0.tree.disk).report(DiskFaultKind::Damaged, DELETED);
             return None;
         }
         if offset >= file.len() {

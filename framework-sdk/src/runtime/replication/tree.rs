@@ -10,7 +10,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::UNIX_EPOCH;
 
-use allotment_client::disk::DiskMonitor;
+use allotment_client::disk::{DiskFault, DiskMonitor};
 use allotment_proto::allot::ReplicaEntry;
 use bytes::Bytes;
 
@@ -32,6 +32,8 @@ pub(super) struct DataTree {
     pub(super) is_write_once: fn(&Path) -> bool,
     pub(super) disk: DiskMonitor,
     pub(super) checks: Arc<Mutex<FileChecks>>,
+    /// The fault and the advice after the database was deleted. It is locked during the rescue.
+    pub(super) rescue: Arc<Mutex<Option<(DiskFault, String)>>>,
 }
 
 /// Two files with the same stamp count as equal. A follower sets it only on a complete file.
@@ -119,6 +121,7 @@ impl DataTree {
             includes,
             is_write_once: |_| false,
             checks: Arc::default(),
+            rescue: Arc::default(),
         }
     }
 

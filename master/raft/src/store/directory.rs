@@ -98,6 +98,8 @@ impl StoreDirectory for DiskDirectory {
     }
 
     fn create(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        // Otherwise appends would go to the file that this one replaces.
+        self.open.take_if(|(open, _)| open == name);
         replace(&self.path.join(name), bytes, FileMode::Private)
     }
 

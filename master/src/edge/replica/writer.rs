@@ -1,6 +1,5 @@
 //! The thread that writes the log. All queued writes share one sync.
 
-use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
@@ -34,7 +33,7 @@ impl RaftLogWriter {
         let thread = std::thread::Builder::new()
             .name("registry-log".to_owned())
             .spawn(move || {
-                write_all(store, directory.open_extent().ok(), &writes, &replica);
+                write_all(store, &directory, &writes, &replica);
                 directory
             })?;
         Ok(Self { queue, thread })
@@ -55,22 +54,23 @@ impl RaftLogWriter {
 
 fn write_all(
     mut store: RaftStore,
-    extent: Option<File>,
+    directory: &MasterDataDir,
     writes: &mpsc::Receiver<RaftWrite>,
     replica: &tokio::sync::mpsc::Sender<ToReplica>,
 ) {
+    let mut extent = directory.open_extent().ok();
     let mut group: Vec<RaftWrite> = Vec::new();
     while let Ok(first) = writes.recv() {
         group.clear();
         group.push(first);
         group.extend(writes.try_iter().take(GROUP_MAX - 1));
         let number = group.last().map_or(0, |write| write.number);
-        if let Some(file) = extent
-            .as_ref()
-            .filter(|_| group.iter().any(RaftWrite::has_snapshot))
-        {
+        if group.iter().any(RaftWrite::has_snapshot) {
+            // The file may have been deleted together with the log.
+            extent = directory.open_extent().ok().or(extent);
             // The new log may have the name of the old one, and fewer blocks.
-            let _the_log_fails_too = file.set_len(0).and_then(|()| file.sync_data());
+            let _the_log_fails_too =
+                (extent.as_ref()).map(|it| it.set_len(0).and_then(|()| it.sync_data()));
         }
         let message = match store.write(&group) {
             Ok(()) => {

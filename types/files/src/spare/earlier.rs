@@ -37,6 +37,12 @@ pub fn earlier_files(path: &Path) -> impl Iterator<Item = PathBuf> {
         .take_while(|it| it.exists())
 }
 
+/// The name after those of [`earlier_files`], for contents that are too large to be compared.
+pub fn next_earlier_file(path: &Path) -> PathBuf {
+    let n_earlier = u32::try_from(earlier_files(path).count()).unwrap_or(u32::MAX);
+    numbered(path, n_earlier.saturating_add(1))
+}
+
 fn numbered(path: &Path, number: u32) -> PathBuf {
     path.with_added_extension(format!("old.{number}"))
 }
