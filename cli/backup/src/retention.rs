@@ -108,31 +108,38 @@ fn identity(part: &BackupPart) -> String {
     }
 }
 
-/// The backups among a directory's `names` that are not among the newest `keep`.
+/// The backups of a directory that are not among the newest `keep`.
+#[derive(Debug, Default)]
+pub(crate) struct OldBackups {
+    pub(crate) expired: Vec<String>,
+    pub(crate) needed: Vec<String>,
+}
+
+/// Sorts the old backups among a directory's `names`.
 ///
 /// `written`, the latest backup, counts as the newest, even if the clock went back. Each lineage's
 /// newest complete backup that is intact always stays, and so does every later one with the newest
 /// copy of a part. So neither partial or damaged ones nor those of a cluster that has lost data can
 /// displace them. A backup whose condition is unknown may be one of these, and stays too. Other files
 /// are never selected.
-pub(crate) fn expired(
+pub(crate) fn old_backups(
     mut names: Vec<String>,
     (written, history): (&str, ClusterHistory<'_>),
     keep: NonZeroUsize,
     verify: &mut dyn FnMut(&str) -> BackupCondition,
-) -> Vec<String> {
+) -> OldBackups {
     names.retain(|name| is_backup(name));
     if names.len() <= keep.get() {
-        return Vec::new();
+        return OldBackups::default();
     }
     names.sort_by(|a, b| (b == written, b).cmp(&(a == written, a)));
     let (mut kept_parts, mut with_complete) = (BTreeSet::new(), BTreeSet::new());
-    let mut expired = Vec::new();
+    let mut old = OldBackups::default();
     for (n, name) in names.into_iter().enumerate() {
-        let is_old = n >= keep.get();
         let condition = if name == written {
             BackupCondition::Intact(history.latest.clone())
-        } else if is_old || !with_complete.contains(&Lineage::Current) {
+        } else if n + 1 >= keep.get() || !with_complete.contains(&Lineage::Current) {
+            // The last one that stays may replace the first old one of another lineage.
             verify(&name)
         } else {
             // Verifying takes long, and this one stays in any case.
@@ -152,16 +159,27 @@ pub(crate) fn expired(
             BackupCondition::Unknown => true,
             BackupCondition::Damaged => false,
         };
-        if is_old && !is_needed {
-            expired.push(name);
+        match (n >= keep.get(), is_needed) {
+            (true, true) => old.needed.push(name),
+            (true, false) => old.expired.push(name),
+            (false, _) => {}
         }
     }
-    expired
+    old
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn expired(
+        names: Vec<String>,
+        written: (&str, ClusterHistory<'_>),
+        keep: NonZeroUsize,
+        verify: &mut dyn FnMut(&str) -> BackupCondition,
+    ) -> Vec<String> {
+        old_backups(names, written, keep, verify).expired
+    }
 
     fn after(latest: &BackupManifest) -> ClusterHistory<'_> {
         static NONE: BTreeSet<String> = BTreeSet::new();

@@ -9,7 +9,7 @@ use allotment_operator::ClusterClient;
 
 use crate::cipher::Passphrase;
 use crate::error::BackupError;
-use crate::retention::{self, BackupCondition, ClusterHistory};
+use crate::retention::{self, BackupCondition, ClusterHistory, OldBackups};
 use crate::{archive, records};
 
 /// Returns the deleted files. `written` is the name of the latest backup.
@@ -43,10 +43,11 @@ pub(crate) async fn delete_expired(
             }
         }
     };
-    let expired = retention::expired(names.collect(), (written, history), keep, &mut verify);
+    let OldBackups { expired, needed } =
+        retention::old_backups(names.collect(), (written, history), keep, &mut verify);
     let ids = Vec::from_iter(expired.iter().filter_map(|name| intact.remove(name)?.0));
-    for (name, (_, lineage)) in intact {
-        if let Some(reason) = lineage.reason_to_keep() {
+    for name in needed {
+        if let Some(reason) = intact.get(&name).and_then(|it| it.1.reason_to_keep()) {
             let file = directory.join(name);
             ctx.note(&format!(
                 "{} stays, because {reason}; delete it when you no longer need it",
