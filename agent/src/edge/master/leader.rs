@@ -54,7 +54,10 @@ pub(in super::super) enum FindLeaderError {
     Timeout,
     #[error("no leader is elected")]
     NoLeader,
-    #[error("it reports a stale leader")]
+    #[error(
+        "it reports a stale leader, whose term is older than one that this agent has seen; if the \
+         only master has gone back to a snapshot of its disk, restart this agent"
+    )]
     StaleLeader,
 }
 
