@@ -1,9 +1,10 @@
 //! Seeded histories in which a lone master or queue loses its state. The oracle is a ledger of the
 //! secrets and jobs that were acknowledged. A series of backups keeps each one that it once had, and
-//! a process whose files are deleted while it runs loses none.
+//! a process whose files are deleted while it runs loses none, or says so.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -102,6 +103,8 @@ struct Series {
     name: &'static str,
     keep: usize,
     files: BTreeMap<PathBuf, BTreeSet<String>>,
+    /// All notes so far. A file that one names must stay.
+    notes: String,
 }
 
 impl Series {
@@ -117,6 +120,9 @@ impl Series {
         let replaced = self.files.insert(file, ledger.items.clone());
         assert_eq!(replaced, None, "{case}");
         let once = BTreeSet::from_iter(self.files.values().flatten().cloned());
+        self.notes += &notes;
+        let is_broken_promise = |it: &&PathBuf| !it.exists() && self.notes.contains(text(it));
+        assert_eq!(self.files.keys().find(is_broken_promise), None, "{case}");
         self.files.retain(|file, _| file.exists());
         let now = BTreeSet::from_iter(self.files.values().flatten().cloned());
         assert_eq!(now, once, "{case}: {notes}");
@@ -126,10 +132,11 @@ impl Series {
 
 fn check_series(seed: u64) {
     let (mut ledger, mut random) = (Ledger::start(), fastrand::Rng::with_seed(seed));
-    let mut series = [("hourly", 2), ("daily", 1)].map(|(name, keep)| Series {
+    let mut series = [("hourly", 3), ("daily", 1)].map(|(name, keep)| Series {
         name,
         keep,
         files: BTreeMap::new(),
+        notes: String::new(),
     });
     let mut losses = [
         Loss::None,
@@ -251,4 +258,74 @@ fn idle_processes_write_their_deleted_state_again() {
         ledger.site.run(name, &[]);
     }
     ledger.check("after the restart");
+}
+
+/// The file in a cluster's spool whose path ends with `name`.
+fn spooled(site: &NamedProcessCluster, cluster: usize, name: &str) -> PathBuf {
+    let (spool, pattern) = (site.path("batch/files"), format!("*/{cluster}-*/{name}"));
+    let found = finish(Command::new("find").args([text(&spool), "-path", &pattern])).ok();
+    found.lines().next().unwrap().into()
+}
+
+#[test]
+fn a_lost_spooled_file_fails_its_job_and_the_backups_until_the_job_is_removed() {
+    let mut site = NamedProcessCluster::start(false);
+    site.add("batch");
+    site.add("agent-a");
+    fs::create_dir(site.path("d")).unwrap();
+    for name in ["d/a", "d/b"] {
+        fs::write(site.path(name), name).unwrap();
+    }
+    let submit = "executable = /bin/sh\ntransfer_executable = false\n\
+                  arguments = \"-c 'cat d/* > all; echo > more'\"\ntransfer_input_files = d\n\
+                  transfer_output_files = all, more\nrequest_memory = 32\nhold = true\nqueue\n";
+    fs::write(site.path("job.sub"), submit).unwrap();
+    let mut cases = Vec::from_iter(
+        ["d/b", "more"]
+            .into_iter()
+            .flat_map(|file| ["file", "directory", "spool", "bytes"].map(|lost| (file, lost))),
+    );
+    fastrand::Rng::with_seed(3).shuffle(&mut cases);
+    for (cluster, (name, lost)) in (1..).zip(cases) {
+        let (case, id) = (format!("{name}, {lost}"), cluster.to_string());
+        finish(site.command(&["-spool", "job.sub"]).arg0("condor_submit")).ok();
+        let state = || {
+            let job = site.allot(&["job", "show", &format!("{id}.0"), "--output=json"]);
+            job.json()["state"].as_str().unwrap().to_owned()
+        };
+        let release_until = |states: &[&str]| {
+            site.allot(&["job", "release", &id]).ok();
+            eventually("the job has run", || {
+                Some(state()).filter(|it| states.contains(&&**it))
+            })
+        };
+        if name == "more" {
+            release_until(&["completed"]);
+        }
+        let file = spooled(&site, cluster, name);
+        let spool = file
+            .ancestors()
+            .find(|it| it.parent() == Some(&site.path("batch/files")));
+        match lost {
+            "file" => fs::remove_file(&file).unwrap(),
+            "directory" => fs::remove_dir_all(file.parent().unwrap()).unwrap(),
+            "spool" => fs::remove_dir_all(spool.unwrap()).unwrap(),
+            _ => fs::write(&file, "other").unwrap(),
+        }
+        if name == "more" {
+            let fetched = site.allot(&["job", "fetch", &id]);
+            let is_explained = fetched.stderr.contains("is missing or damaged")
+                && !fetched.stderr.contains("cannot reach");
+            assert!(fetched.code != 0 && is_explained, "{case}: {fetched:?}");
+        } else {
+            assert_eq!(release_until(&["held", "completed"]), "held", "{case}");
+        }
+        let backup = site.allot(&["backup", "file"]);
+        assert!(
+            backup.stderr.contains("is missing or damaged"),
+            "{case}: {backup:?}"
+        );
+        site.allot(&["job", "rm", &id]).ok();
+        site.allot(&["backup", "file"]).ok();
+    }
 }

@@ -33,6 +33,7 @@ pub struct DirectoryLayout {
     database: Option<&'static str>,
     includes: fn(&Path) -> bool,
     is_write_once: fn(&Path) -> bool,
+    is_required: fn(&Path) -> bool,
 }
 
 impl DirectoryLayout {
@@ -43,6 +44,7 @@ impl DirectoryLayout {
             database: None,
             includes,
             is_write_once: |_| false,
+            is_required: |_| false,
         }
     }
 
@@ -52,6 +54,15 @@ impl DirectoryLayout {
     #[must_use]
     pub const fn with_write_once(mut self, is_write_once: fn(&Path) -> bool) -> Self {
         self.is_write_once = is_write_once;
+        self
+    }
+
+    /// Selects the write-once files whose absence the framework would not notice, such as those of a
+    /// directory that it sends whole. A single copy forgets any other file that has been deleted, but
+    /// counts one of these as damaged until [`ReplicatedDirectory::remove`] is called for it.
+    #[must_use]
+    pub const fn with_required(mut self, is_required: fn(&Path) -> bool) -> Self {
+        self.is_required = is_required;
         self
     }
 
@@ -112,7 +123,7 @@ impl ReplicatedDirectory {
         let root = created.and_then(|()| fs::canonicalize(path));
         let root = root.map_err(ReplicationError::io("create the data directory", path))?;
         let mut tree = DataTree::new(root, layout.database.map(str::to_owned), layout.includes);
-        tree.is_write_once = layout.is_write_once;
+        (tree.is_write_once, tree.is_required) = (layout.is_write_once, layout.is_required);
         let local = tree.initialize()?;
         if local.has_peers {
             tree.discard_damaged_settings();
@@ -218,6 +229,11 @@ impl ReplicatedDirectory {
         }
         self.forget_deleted_damage();
         Ok(())
+    }
+
+    /// The files below [`Self::root`] that this process has found missing or damaged. Blocks.
+    pub fn damaged_files(&self) -> Vec<PathBuf> {
+        self.0.tree.damaged_files()
     }
 
     /// A single copy is healthy again once its damaged files are gone. Blocks.

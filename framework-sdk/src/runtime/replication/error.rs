@@ -89,7 +89,7 @@ pub enum ReplicationError {
     /// A replicated file is not what was written.
     #[error(
         "{} is missing or damaged; another replica takes over and repairs it, and without one, \
-         delete the file or restore a backup",
+         restore a backup, or remove what the file belongs to, such as its job",
         .0.display()
     )]
     DamagedFile(PathBuf),

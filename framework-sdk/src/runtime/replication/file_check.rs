@@ -150,6 +150,17 @@ impl DataTree {
         self.with_checksums(|_, damaged| !damaged.is_empty())
     }
 
+    pub(super) fn damaged_files(&self) -> Vec<PathBuf> {
+        self.with_checksums(|_, damaged| damaged.iter().map(|it| self.root.join(it)).collect())
+    }
+
+    /// The recorded files at and below `start` that no copy may lack.
+    pub(super) fn required_below(&self, start: &Path) -> Vec<PathBuf> {
+        let mut recorded = self.with_checksums(|log, _| log.below(start));
+        recorded.retain(|path| (self.is_required)(path));
+        recorded
+    }
+
     /// The files at and below `start` that exist or are recorded.
     pub(super) fn files_below(&self, start: &Path) -> Result<BTreeSet<PathBuf>, ReplicationError> {
         let found = self.scan(start)?.into_iter();
@@ -175,6 +186,7 @@ impl DataTree {
         match state {
             FileState::Intact => Ok(false),
             FileState::Changed => self.record(path, pace).map(|()| true).map_err(failed),
+            FileState::Missing if (self.is_required)(path) => Err(self.on_damaged(path)),
             // Without another copy, deleting a damaged file is the way to get rid of it.
             FileState::Missing | FileState::Lost if !self.load()?.has_peers => {
                 self.record(path, None).map(|()| true).map_err(failed)

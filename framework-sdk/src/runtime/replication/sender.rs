@@ -169,8 +169,10 @@ impl DifferenceSender<'_> {
         let tree = &self.log.tree;
         let mut paths: Vec<PathBuf> = tree.scan(start)?.into_keys().collect();
         let listed = self.with_stream(|stream| listed_below(stream, start))?;
-        // A file that this disk has lost must not be removed from the others.
-        for gone in listed.iter().filter(|it| paths.binary_search(it).is_err()) {
+        // A file that this disk has lost must not be removed from the others, or left out of a copy.
+        let required = tree.required_below(start);
+        let expected = listed.iter().chain(&required);
+        for gone in expected.filter(|it| paths.binary_search(it).is_err()) {
             if tree.recorded(gone).is_some() {
                 tree.check_file(gone, None)?;
             }

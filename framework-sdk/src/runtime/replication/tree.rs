@@ -30,6 +30,8 @@ pub(super) struct DataTree {
     pub(super) includes: fn(&Path) -> bool,
     /// Selects the files that are only ever replaced or appended to.
     pub(super) is_write_once: fn(&Path) -> bool,
+    /// Selects those of them whose loss is damage even in a single copy.
+    pub(super) is_required: fn(&Path) -> bool,
     pub(super) disk: DiskMonitor,
     pub(super) checks: Arc<Mutex<FileChecks>>,
     /// The fault and the advice after the database was deleted. It is locked during the rescue.
@@ -120,6 +122,7 @@ impl DataTree {
             database,
             includes,
             is_write_once: |_| false,
+            is_required: |_| false,
             checks: Arc::default(),
             rescue: Arc::default(),
         }

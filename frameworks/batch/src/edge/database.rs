@@ -26,7 +26,8 @@ pub(super) const LAYOUT: DirectoryLayout = DirectoryLayout::files(|path| {
     entries.iter().any(|entry| path.starts_with(entry))
 })
 .with_database(DATABASE_FILE)
-.with_write_once(is_write_once);
+.with_write_once(is_write_once)
+.with_required(is_job_file);
 
 /// The settings, and the spooled inputs, outputs, checkpoints, projects and event logs, but not their
 /// drafts.
@@ -40,6 +41,12 @@ fn is_write_once(path: &Path) -> bool {
         }
         _ => false,
     }
+}
+
+/// A project's files are left out, because their digests reveal a loss, and an upload repairs it.
+fn is_job_file(path: &Path) -> bool {
+    let kind = path.iter().nth(2).and_then(|it| it.to_str());
+    matches!(kind, Some("in" | "checkpoints" | "kept" | "out"))
 }
 
 /// The location of the database.

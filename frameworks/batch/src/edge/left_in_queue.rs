@@ -115,6 +115,19 @@ impl QueueServer {
         Ok(())
     }
 
+    /// The spool's directories that have a missing or damaged file and belong to no upload. They fail
+    /// every backup, so they do not stay for a day after their jobs are removed.
+    pub(super) async fn damaged_spools(&self) -> Result<BTreeSet<String>, Status> {
+        let (replicas, root) = (self.directory.clone(), self.spool_dir.clone());
+        let mut damaged = blocking(move || Ok(spool_dir::damaged(&replicas, &root))).await?;
+        if !damaged.is_empty() {
+            let used = self.inspect(QueueCore::spool_dir_names).await?;
+            let submitted = self.space.submitted();
+            damaged.retain(|name| used.contains(name) || submitted.contains(name));
+        }
+        Ok(damaged)
+    }
+
     async fn clean_up(&self) -> Result<(), Status> {
         let (mut left, server) = (self.left_in_queue(None).await?, self.clone());
         let expired = blocking(move || {
@@ -127,7 +140,7 @@ impl QueueServer {
             Ok(left)
         });
         self.dismiss(&expired.await?).await?;
-        self.sweep(BTreeSet::new()).await
+        self.sweep(self.damaged_spools().await?).await
     }
 
     /// Periodically removes expired jobs and unused spooled files.

@@ -286,12 +286,12 @@ impl QueueServer {
         let caller = self.authenticate(&request).await?;
         caller.check_permission(Right::Run)?;
         let mut request = request.into_inner();
-        let left = match action {
+        let (left, damaged) = match action {
             JobAction::Remove | JobAction::RemoveAs(_) => {
-                self.take_left_in_queue(&caller, &mut request.selection)
-                    .await?
+                let left = self.take_left_in_queue(&caller, &mut request.selection);
+                (left.await?, self.damaged_spools().await?)
             }
-            _ => Vec::new(),
+            _ => Default::default(),
         };
         let selection = self.own_selection(&caller, request.selection).await?;
         let mut answer = self
@@ -302,6 +302,9 @@ impl QueueServer {
             })
             .await?;
         self.dismiss(&left).await?;
+        if !damaged.is_empty() {
+            self.sweep(damaged).await?;
+        }
         answer.get_mut().changed += u32::try_from(left.len()).unwrap_or(0);
         Ok(answer)
     }

@@ -64,6 +64,19 @@ pub(super) fn discard(replicas: &ReplicatedDirectory, path: &Path) {
     }
 }
 
+/// The spool's directories in which a file is missing or damaged. Blocks.
+pub(super) fn damaged(replicas: &ReplicatedDirectory, root: &str) -> BTreeSet<String> {
+    let directory_of = |file: &PathBuf| {
+        let name = file.strip_prefix(root).ok()?.iter().next()?;
+        Some(name.to_string_lossy().into_owned())
+    };
+    replicas
+        .damaged_files()
+        .iter()
+        .filter_map(directory_of)
+        .collect()
+}
+
 /// Removes the entries that belong to no directory in `used`: immediately if the directory is in
 /// `finished`, and otherwise after a day. Returns their paths.
 pub(super) fn sweep(
@@ -74,20 +87,23 @@ pub(super) fn sweep(
 ) -> Vec<PathBuf> {
     let mut removed = Vec::new();
     let cutoff = (runtime::now().as_millis() / 1000).saturating_sub(ORPHAN_SECONDS);
-    for entry in fs::read_dir(root).into_iter().flatten().flatten() {
-        let name = entry.file_name().to_string_lossy().into_owned();
+    // A directory that somebody has deleted still has its checksums.
+    let mut names = damaged(replicas, root);
+    let entries = fs::read_dir(root).into_iter().flatten().flatten();
+    names.extend(entries.map(|entry| entry.file_name().to_string_lossy().into_owned()));
+    for name in names {
+        let path = Path::new(root).join(&name);
         let directory = name.split('.').next().unwrap_or_default();
-        let is_old = || {
-            entry
-                .metadata()
-                .is_ok_and(|metadata| metadata.mtime() < cutoff.cast_signed())
+        let is_old = || match path.symlink_metadata() {
+            Ok(metadata) => metadata.mtime() < cutoff.cast_signed(),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
         };
         let is_used = used.contains(directory)
             || directory == DAGS_DIRECTORY
             || directory.starts_with(super::projects::DIRECTORY_PREFIX);
         if !is_used && (finished.contains(directory) || is_old()) {
-            discard(replicas, &entry.path());
-            removed.push(entry.path());
+            discard(replicas, &path);
+            removed.push(path);
         }
     }
     removed
@@ -202,9 +218,12 @@ pub(super) fn stream_output(
     tokio::task::spawn_blocking(move || {
         let paths = [access.outputs(job), access.log(job)];
         if let Err(error) = paths.iter().try_for_each(|it| replicas.verify(it.as_ref())) {
-            return out
-                .blocking_send(Err(Status::unavailable(error.to_string())))
-                .is_ok();
+            // The client tries again only if another replica can take over.
+            let status = match replicas.group().is_some_and(|it| it.n_in_sync() > 1) {
+                true => Status::unavailable(error.to_string()),
+                false => Status::data_loss(error.to_string()),
+            };
+            return out.blocking_send(Err(status)).is_ok();
         }
         let outputs = Some(access.outputs(job)).filter(|directory| Path::new(directory).is_dir());
         // Skip the first entry, which is the root.
