@@ -1,6 +1,6 @@
 //! The names of the backups in a directory, and the choice of those to delete. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 
 use jiff::Timestamp;
@@ -42,64 +42,6 @@ pub(crate) enum BackupCondition {
     Unknown,
 }
 
-/// What the running cluster knows of its past.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct ClusterHistory<'a> {
-    /// The backup that has just been taken.
-    pub(crate) latest: &'a BackupManifest,
-    /// The ids of the backups that the masters have recorded.
-    pub(crate) recorded: &'a BTreeSet<String>,
-}
-
-/// How a backup relates to the running cluster. Only a newer one of the same lineage replaces it.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Lineage {
-    /// The cluster's state descends from it.
-    Current,
-    /// It is of the cluster with this id.
-    OtherCluster(String),
-    /// The masters lack its record, which has this id. No other backup is known to follow it.
-    Unrecorded(String),
-    /// It has these replica groups, by framework, and the cluster no longer does.
-    OtherGroups(BTreeMap<String, String>),
-}
-
-impl ClusterHistory<'_> {
-    /// A backup of release 0.3.0 or earlier has neither an id nor groups, and counts as current.
-    pub(crate) fn lineage(self, backup: &BackupManifest) -> Lineage {
-        if backup.cluster_id != self.latest.cluster_id {
-            return Lineage::OtherCluster(backup.cluster_id.clone());
-        }
-        if let Some(id) = backup.id.as_ref().filter(|it| !self.recorded.contains(*it)) {
-            return Lineage::Unrecorded(id.clone());
-        }
-        let mut groups = backup.replica_groups.clone();
-        groups.retain(|name, id| self.latest.replica_groups.get(name) != Some(id));
-        match groups.is_empty() {
-            true => Lineage::Current,
-            false => Lineage::OtherGroups(groups),
-        }
-    }
-}
-
-impl Lineage {
-    pub(crate) fn reason_to_keep(&self) -> Option<String> {
-        match self {
-            Self::Current => None,
-            Self::OtherCluster(id) => Some(format!("it is a backup of another cluster, {id}")),
-            Self::Unrecorded(_) => Some(
-                "the masters have no record of it: their disk may have gone back to an earlier \
-                 state, and lost changes that this backup has"
-                    .to_owned(),
-            ),
-            Self::OtherGroups(groups) => Some(format!(
-                "it is from before a forced start or the removal of {}",
-                Vec::from_iter(groups.keys().map(String::as_str)).join(" and ")
-            )),
-        }
-    }
-}
-
 /// What a newer backup must have to replace this part. Another secret replaces none.
 fn identity(part: &BackupPart) -> String {
     match part.kind {
@@ -108,91 +50,75 @@ fn identity(part: &BackupPart) -> String {
     }
 }
 
-/// The backups of a directory that are not among the newest `keep`.
-#[derive(Debug, Default)]
-pub(crate) struct OldBackups {
-    pub(crate) expired: Vec<String>,
-    pub(crate) needed: Vec<String>,
-}
-
-/// Sorts the old backups among a directory's `names`.
+/// The backups among a directory's `names` that are not among the newest `keep`.
 ///
-/// `written`, the latest backup, counts as the newest, even if the clock went back. Each lineage's
+/// `written`, which has `manifest`, counts as the newest, even if the clock went back. Each cluster's
 /// newest complete backup that is intact always stays, and so does every later one with the newest
-/// copy of a part. So neither partial or damaged ones nor those of a cluster that has lost data can
-/// displace them. A backup whose condition is unknown may be one of these, and stays too. Other files
-/// are never selected.
-pub(crate) fn old_backups(
+/// copy of a part. So neither partial or damaged ones nor those of a new, empty cluster can displace
+/// them. A backup whose condition is unknown may be one of these, and stays too. Other files are
+/// never selected.
+pub(crate) fn expired(
     mut names: Vec<String>,
-    (written, history): (&str, ClusterHistory<'_>),
+    (written, manifest): (&str, &BackupManifest),
     keep: NonZeroUsize,
     verify: &mut dyn FnMut(&str) -> BackupCondition,
-) -> OldBackups {
+) -> Vec<String> {
     names.retain(|name| is_backup(name));
     if names.len() <= keep.get() {
-        return OldBackups::default();
+        return Vec::new();
     }
     names.sort_by(|a, b| (b == written, b).cmp(&(a == written, a)));
     let (mut kept_parts, mut with_complete) = (BTreeSet::new(), BTreeSet::new());
-    let mut old = OldBackups::default();
+    let mut expired = Vec::new();
     for (n, name) in names.into_iter().enumerate() {
+        let is_old = n >= keep.get();
         let condition = if name == written {
-            BackupCondition::Intact(history.latest.clone())
-        } else if n + 1 >= keep.get() || !with_complete.contains(&Lineage::Current) {
-            // The last one that stays may replace the first old one of another lineage.
+            BackupCondition::Intact(manifest.clone())
+        } else if is_old || !with_complete.contains(&manifest.cluster_id) {
             verify(&name)
         } else {
             // Verifying takes long, and this one stays in any case.
             continue;
         };
         let is_needed = match condition {
-            BackupCondition::Intact(it) => match history.lineage(&it) {
-                lineage if with_complete.contains(&lineage) => false,
-                lineage if is_complete(&name) => with_complete.insert(lineage),
-                lineage => {
-                    let n_before = kept_parts.len();
-                    let of_lineage = |part| (lineage.clone(), identity(part));
-                    kept_parts.extend(it.parts.iter().map(of_lineage));
-                    kept_parts.len() > n_before
-                }
-            },
+            BackupCondition::Intact(it) if with_complete.contains(&it.cluster_id) => false,
+            BackupCondition::Intact(it) if is_complete(&name) => {
+                with_complete.insert(it.cluster_id)
+            }
+            BackupCondition::Intact(it) => {
+                let n_before = kept_parts.len();
+                let of_cluster = |part| (it.cluster_id.clone(), identity(part));
+                kept_parts.extend(it.parts.iter().map(of_cluster));
+                kept_parts.len() > n_before
+            }
             BackupCondition::Unknown => true,
             BackupCondition::Damaged => false,
         };
-        match (n >= keep.get(), is_needed) {
-            (true, true) => old.needed.push(name),
-            (true, false) => old.expired.push(name),
-            (false, _) => {}
+        if is_old && !is_needed {
+            expired.push(name);
         }
     }
-    old
+    expired
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
-
-    fn expired(
-        names: Vec<String>,
-        written: (&str, ClusterHistory<'_>),
-        keep: NonZeroUsize,
-        verify: &mut dyn FnMut(&str) -> BackupCondition,
-    ) -> Vec<String> {
-        old_backups(names, written, keep, verify).expired
-    }
-
-    fn after(latest: &BackupManifest) -> ClusterHistory<'_> {
-        static NONE: BTreeSet<String> = BTreeSet::new();
-        let recorded = &NONE;
-        ClusterHistory { latest, recorded }
-    }
 
     fn name(second: i64, is_complete: bool) -> String {
         file_name(Timestamp::from_second(second).unwrap(), is_complete)
     }
 
     fn manifest(cluster: &str, frameworks: &[&str]) -> BackupManifest {
-        let part = BackupPart::new;
+        let part = |kind: BackupPartKind, name: &str| BackupPart {
+            kind,
+            name: name.to_owned(),
+            path: kind.path(name),
+            bytes: 0,
+            sha256: String::new(),
+        };
         let frameworks = (frameworks.iter()).map(|name| part(BackupPartKind::Framework, name));
         BackupManifest {
             cluster_id: cluster.to_owned(),
@@ -204,7 +130,7 @@ mod tests {
     fn expired_of(names: &[String], written: &str, keep: usize) -> Vec<String> {
         expired(
             names.to_vec(),
-            (written, after(&manifest("a", &[]))),
+            (written, &manifest("a", &[])),
             keep.try_into().unwrap(),
             &mut |_| BackupCondition::Intact(manifest("a", &[])),
         )
@@ -236,7 +162,7 @@ mod tests {
         };
         let expired = expired(
             all.to_vec(),
-            (&all[3], after(&manifest("a", &[]))),
+            (&all[3], &manifest("a", &[])),
             NonZeroUsize::MIN,
             &mut verify,
         );
@@ -249,7 +175,7 @@ mod tests {
         let mut verify = |_: &str| BackupCondition::Unknown;
         let expired = expired(
             all.to_vec(),
-            (&all[3], after(&manifest("a", &[]))),
+            (&all[3], &manifest("a", &[])),
             NonZeroUsize::MIN,
             &mut verify,
         );
@@ -263,7 +189,7 @@ mod tests {
         let mut verify = |_: &str| BackupCondition::Intact(manifest("earlier", &[]));
         let expired = expired(
             all.to_vec(),
-            (&all[4], after(&manifest("a", &[]))),
+            (&all[4], &manifest("a", &[])),
             NonZeroUsize::MIN,
             &mut verify,
         );
@@ -284,7 +210,7 @@ mod tests {
                 last_copies.extend(up.iter().map(|it| (*it, written.clone())));
                 let expired = expired(
                     directory.keys().cloned().collect(),
-                    (&written, after(&contents)),
+                    (&written, &contents),
                     keep.try_into().unwrap(),
                     &mut |it| BackupCondition::Intact(directory[it].clone()),
                 );

@@ -197,6 +197,20 @@ class GeneratedClient(unittest.TestCase):
         self.assertEqual(limits_of(own), {(0, 70)})
         self.assertEqual(limits_of(submit("0", 1, {"hold": True, "reset": [54]}, time_limit_seconds=80)), {(0, 0)})
 
+        # The throttle and the dependencies also apply to a job with options of its own.
+        after = f"afterany:{blocker}.0"
+        for changes in [
+            {"options": {"time_limit_seconds": 70}},
+            {"options": {"dependencies": after}},
+            {"policies": {"items": [{"name": "PeriodicHold", "value": "false"}]}},
+            {"reset": [54]},
+        ]:
+            cluster = submit("0", 2, {"hold": True, **changes}, array_throttle=1, dependencies=after)
+            self.assertEqual({throttle for throttle, _ in limits_of(cluster)}, {1})
+            request = batch.ListJobsRequest(selection={"clusters": [cluster]}, whole=True)
+            jobs = queue.ListJobs(request, timeout=TIMEOUT, metadata=[("allot-job-format", "2")]).jobs
+            self.assertEqual([job.spec.options.dependencies[:9] for job in jobs], ["afterany:"] * 2)
+
         queue.RemoveJobs(batch.JobActionRequest(selection={"clusters": [blocker]}), timeout=TIMEOUT)
         self.assertEqual(wait(array), 0)
         self.assertEqual(wait(submit("999", 1, time_limit_seconds=1)), 1)

@@ -69,6 +69,13 @@ fn resolve(reader: &HistoryReader, cluster: &mut ClusterSubmission) -> Result<Ve
             _ => condition.kind = DependencyKind::Succeeded,
         }
     }
-    job_options::of_mut(&mut cluster.template).dependencies = Some(all.to_string());
+    let resolved = all.to_string();
+    let submitted =
+        (job_options::of_mut(&mut cluster.template).dependencies).replace(resolved.clone());
+    for changes in job_options::replacing_changes(cluster) {
+        if job_options::of(changes).dependencies == submitted {
+            job_options::of_mut(changes).dependencies = Some(resolved.clone());
+        }
+    }
     Ok(all.conditions.iter().map(|it| it.cluster).collect())
 }

@@ -16,13 +16,15 @@ pub mod slurm;
 
 use std::sync::LazyLock;
 
-use allotment_proto::internal::allot::{JobOptions, JobSpec, JobVariable};
+use allotment_proto::internal::allot::{ClusterSubmission, JobOptions, JobSpec, JobVariable};
 
 pub use attributes::{
     ARRAY_INDICES, ARRAY_THROTTLE, CONTAINER_WORKDIR, DEPENDENCIES, REMOVE_IF_UNSATISFIABLE,
     SLURM_JOB, SLURM_MAIL, SLURM_NODES, TIME_LIMIT,
 };
 use attributes::{OPTION_ATTRIBUTES, OptionAttribute};
+
+use crate::internal::submit::spec::replaces_options;
 
 /// A job's options.
 pub fn of(spec: &JobSpec) -> &JobOptions {
@@ -108,6 +110,31 @@ pub fn set_policy(spec: &mut JobSpec, name: &str, value: impl Into<serde_json::V
         name: name.to_owned(),
         value: value.into().to_string(),
     });
+}
+
+/// The changes of a submission's jobs that replace the options of its template.
+pub(crate) fn replacing_changes(
+    cluster: &mut ClusterSubmission,
+) -> impl Iterator<Item = &mut JobSpec> {
+    let changes = (cluster.procs.iter_mut()).filter_map(|it| it.changes.as_mut());
+    let patterns = cluster.tables.iter_mut().flat_map(|it| &mut it.patterns);
+    changes.chain(patterns).filter(|it| replaces_options(it))
+}
+
+/// Repeats the throttle and the dependencies in those changes, because they apply to the whole cluster.
+pub(crate) fn inherit_cluster_options(cluster: &mut ClusterSubmission) {
+    let common = JobOptions {
+        array_throttle: of(&cluster.template).array_throttle,
+        dependencies: of(&cluster.template).dependencies.clone(),
+        ..JobOptions::default()
+    };
+    if common == JobOptions::default() {
+        return;
+    }
+    for changes in replacing_changes(cluster) {
+        let own = of_mut(changes);
+        *own = merge(common.clone(), std::mem::take(own));
+    }
 }
 
 /// The first option in `changes` that only a template can set, unless it repeats the template's.
