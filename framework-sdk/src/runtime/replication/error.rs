@@ -89,7 +89,7 @@ pub enum ReplicationError {
     /// A replicated file is not what was written.
     #[error(
         "{} is missing or damaged; another replica takes over and repairs it, and without one, \
-         restore a backup, or remove what the file belongs to, such as its job",
+         restore a backup, or remove what the file belongs to, such as all jobs of its submission",
         .0.display()
     )]
     DamagedFile(PathBuf),

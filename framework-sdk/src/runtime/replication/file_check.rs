@@ -21,6 +21,9 @@ pub(super) const CHECKSUMS_FILE: &str = "checksums";
 /// Its record stands for the files that may have been lost together with their own records.
 const UNKNOWN_FILES: &str = "replica/unknown";
 const CHECKSUMS_DAMAGED: &str = "replica/checksums had lost records";
+/// The same for a single copy, which has no peer to compare its files with.
+const FILES_UNCHECKED: &str = "replica/checksums had lost records, so files that were deleted or \
+    changed with them go unnoticed; copy an earlier backup aside, and compare its files";
 /// A write within this time of the last one may leave a file's time unchanged.
 const TIME_RESOLUTION: Duration = Duration::from_millis(12);
 /// A missing file may be about to be mirrored, so it is looked for again after this long.
@@ -91,7 +94,10 @@ impl DataTree {
                 }
             }
             log.apply(Path::new(UNKNOWN_FILES), Some(FileChecksum::lost()));
-            self.disk.report_repaired(CHECKSUMS_DAMAGED);
+            self.disk.report_repaired(match self.has_peers_marker() {
+                true => CHECKSUMS_DAMAGED,
+                false => FILES_UNCHECKED,
+            });
             let _repeated_with_the_next_change = log.sync();
         }
         let mut lost = log.below(Path::new(""));

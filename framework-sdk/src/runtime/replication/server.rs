@@ -26,6 +26,9 @@ pub(super) const DATABASE_HEADER: &str = "allot-database";
 /// The request header with a [`FollowerCopy`], as JSON.
 pub(super) const COPY_HEADER: &str = "allot-copy";
 
+/// How long the reason for a stream's end waits behind the batches that were sent before it.
+const ERROR_PATIENCE: std::time::Duration = std::time::Duration::from_secs(10);
+
 type BatchSender = mpsc::Sender<Result<ReplicationBatch, Status>>;
 
 /// The directory holds every user's data, so only the framework itself and administrators get it.
@@ -91,7 +94,7 @@ impl Replication for FollowService {
         tokio::spawn(async move {
             let follower = (request.into_inner(), copy.unwrap_or_default());
             if let Err(status) = stream_changes(log, follower, &batches).await {
-                let _full_or_gone = batches.try_send(Err(status));
+                let _stalled_or_gone = batches.send_timeout(Err(status), ERROR_PATIENCE).await;
             }
         });
         let mut response = tonic::Response::new(ReceiverStream::new(received));
