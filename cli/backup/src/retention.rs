@@ -38,8 +38,41 @@ pub(crate) fn is_complete(name: &str) -> bool {
 pub(crate) enum BackupCondition {
     Intact(BackupManifest),
     Damaged,
-    /// It may be intact, for example with another passphrase.
-    Unknown,
+    /// It cannot be verified, or may have data that the cluster has lost.
+    Protected,
+}
+
+/// What the running cluster knows of its past.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ClusterHistory<'a> {
+    /// The backup that has just been taken.
+    pub(crate) latest: &'a BackupManifest,
+    /// The ids of the backups that the masters have recorded.
+    pub(crate) recorded: &'a BTreeSet<String>,
+}
+
+impl ClusterHistory<'_> {
+    /// Why the cluster's state may not descend from such backups. One of release 0.3.0 or earlier
+    /// has only its cluster's id to go by.
+    pub(crate) fn reason_to_protect(self, backup: &BackupManifest) -> Option<String> {
+        if backup.cluster_id != self.latest.cluster_id {
+            return Some(format!(
+                "they are of another cluster, {}",
+                backup.cluster_id
+            ));
+        }
+        if (backup.id.as_ref()).is_some_and(|id| !self.recorded.contains(id)) {
+            let reason = "the masters have no record of them, so their disk may have gone back to \
+                          an earlier state";
+            return Some(reason.to_owned());
+        }
+        let mut groups = backup.replica_groups.iter();
+        let (name, _) =
+            groups.find(|(name, id)| self.latest.replica_groups.get(*name) != Some(id))?;
+        Some(format!(
+            "they are from before a forced start or the removal of {name}"
+        ))
+    }
 }
 
 /// What a newer backup must have to replace this part. Another secret replaces none.
@@ -52,11 +85,10 @@ fn identity(part: &BackupPart) -> String {
 
 /// The backups among a directory's `names` that are not among the newest `keep`.
 ///
-/// `written`, which has `manifest`, counts as the newest, even if the clock went back. Each cluster's
-/// newest complete backup that is intact always stays, and so does every later one with the newest
-/// copy of a part. So neither partial or damaged ones nor those of a new, empty cluster can displace
-/// them. A backup whose condition is unknown may be one of these, and stays too. Other files are
-/// never selected.
+/// `written`, which has `manifest`, counts as the newest, even if the clock went back. The newest
+/// complete backup that is intact always stays, and so does every later one with the newest copy of a
+/// part. So partial or damaged ones cannot displace them. Protected backups and other files are never
+/// selected.
 pub(crate) fn expired(
     mut names: Vec<String>,
     (written, manifest): (&str, &BackupManifest),
@@ -68,30 +100,30 @@ pub(crate) fn expired(
         return Vec::new();
     }
     names.sort_by(|a, b| (b == written, b).cmp(&(a == written, a)));
-    let (mut kept_parts, mut with_complete) = (BTreeSet::new(), BTreeSet::new());
+    let (mut kept_parts, mut has_complete) = (BTreeSet::new(), false);
     let mut expired = Vec::new();
     for (n, name) in names.into_iter().enumerate() {
         let is_old = n >= keep.get();
         let condition = if name == written {
             BackupCondition::Intact(manifest.clone())
-        } else if is_old || !with_complete.contains(&manifest.cluster_id) {
+        } else if is_old || !has_complete {
             verify(&name)
         } else {
             // Verifying takes long, and this one stays in any case.
             continue;
         };
         let is_needed = match condition {
-            BackupCondition::Intact(it) if with_complete.contains(&it.cluster_id) => false,
-            BackupCondition::Intact(it) if is_complete(&name) => {
-                with_complete.insert(it.cluster_id)
+            BackupCondition::Intact(_) if has_complete => false,
+            BackupCondition::Intact(_) if is_complete(&name) => {
+                has_complete = true;
+                true
             }
             BackupCondition::Intact(it) => {
                 let n_before = kept_parts.len();
-                let of_cluster = |part| (it.cluster_id.clone(), identity(part));
-                kept_parts.extend(it.parts.iter().map(of_cluster));
+                kept_parts.extend(it.parts.iter().map(identity));
                 kept_parts.len() > n_before
             }
-            BackupCondition::Unknown => true,
+            BackupCondition::Protected => true,
             BackupCondition::Damaged => false,
         };
         if is_old && !is_needed {
@@ -111,17 +143,10 @@ mod tests {
         file_name(Timestamp::from_second(second).unwrap(), is_complete)
     }
 
-    fn manifest(cluster: &str, frameworks: &[&str]) -> BackupManifest {
-        let part = |kind: BackupPartKind, name: &str| BackupPart {
-            kind,
-            name: name.to_owned(),
-            path: kind.path(name),
-            bytes: 0,
-            sha256: String::new(),
-        };
+    fn manifest(frameworks: &[&str]) -> BackupManifest {
+        let part = BackupPart::new;
         let frameworks = (frameworks.iter()).map(|name| part(BackupPartKind::Framework, name));
         BackupManifest {
-            cluster_id: cluster.to_owned(),
             parts: Vec::from_iter(frameworks.chain([part(BackupPartKind::Registry, "")])),
             ..BackupManifest::default()
         }
@@ -130,9 +155,9 @@ mod tests {
     fn expired_of(names: &[String], written: &str, keep: usize) -> Vec<String> {
         expired(
             names.to_vec(),
-            (written, &manifest("a", &[])),
+            (written, &manifest(&[])),
             keep.try_into().unwrap(),
-            &mut |_| BackupCondition::Intact(manifest("a", &[])),
+            &mut |_| BackupCondition::Intact(manifest(&[])),
         )
     }
 
@@ -158,11 +183,11 @@ mod tests {
         let all = [name(1, true), name(2, true), name(3, true), name(4, false)];
         let mut verify = |it: &str| match it == all[2] {
             true => BackupCondition::Damaged,
-            false => BackupCondition::Intact(manifest("a", &[])),
+            false => BackupCondition::Intact(manifest(&[])),
         };
         let expired = expired(
             all.to_vec(),
-            (&all[3], &manifest("a", &[])),
+            (&all[3], &manifest(&[])),
             NonZeroUsize::MIN,
             &mut verify,
         );
@@ -170,30 +195,16 @@ mod tests {
     }
 
     #[test]
-    fn no_backup_that_cannot_be_verified_expires() {
+    fn no_protected_backup_expires() {
         let all = [name(1, true), name(2, false), name(3, true), name(4, true)];
-        let mut verify = |_: &str| BackupCondition::Unknown;
+        let mut verify = |_: &str| BackupCondition::Protected;
         let expired = expired(
             all.to_vec(),
-            (&all[3], &manifest("a", &[])),
+            (&all[3], &manifest(&[])),
             NonZeroUsize::MIN,
             &mut verify,
         );
         assert_eq!(expired, [""; 0]);
-    }
-
-    #[test]
-    fn an_earlier_cluster_keeps_its_newest_and_its_newest_complete_backup() {
-        let all =
-            [(1, true), (2, true), (3, false), (4, false), (5, true)].map(|(n, it)| name(n, it));
-        let mut verify = |_: &str| BackupCondition::Intact(manifest("earlier", &[]));
-        let expired = expired(
-            all.to_vec(),
-            (&all[4], &manifest("a", &[])),
-            NonZeroUsize::MIN,
-            &mut verify,
-        );
-        assert_eq!(expired, [name(3, false), name(1, true)]);
     }
 
     #[test]
@@ -205,7 +216,7 @@ mod tests {
             for second in 0..4 {
                 let is_up = |n: &usize| (series >> (3 * second) >> n) & 1 == 1;
                 let up = Vec::from_iter((0..3).filter(is_up).map(|n| FRAMEWORKS[n]));
-                let (written, contents) = (name(second, up.len() == 3), manifest("a", &up));
+                let (written, contents) = (name(second, up.len() == 3), manifest(&up));
                 directory.insert(written.clone(), contents.clone());
                 last_copies.extend(up.iter().map(|it| (*it, written.clone())));
                 let expired = expired(

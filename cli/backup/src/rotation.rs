@@ -9,7 +9,7 @@ use allotment_operator::ClusterClient;
 
 use crate::cipher::Passphrase;
 use crate::error::BackupError;
-use crate::retention::{self, BackupCondition, ClusterHistory, OldBackups};
+use crate::retention::{self, BackupCondition, ClusterHistory};
 use crate::{archive, records};
 
 /// Returns the deleted files. `written` is the name of the latest backup.
@@ -22,47 +22,47 @@ pub(crate) async fn delete_expired(
 ) -> Result<Vec<PathBuf>, BackupError> {
     let entries = std::fs::read_dir(directory).map_err(BackupError::reading(directory))?;
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-    let (mut intact, mut unknown) = (BTreeMap::new(), Vec::new());
+    // The protected backups by their reason, and the first error of a verification.
+    let (mut protected, mut first_error) = (BTreeMap::<String, Vec<String>>::new(), None);
+    let mut ids = BTreeMap::new();
     let mut verify = |name: &str| {
         // An earlier version may have written a complete backup that cannot be restored.
         let verified = match retention::is_complete(name) {
             true => archive::verify(&directory.join(name), passphrase),
             false => archive::verify_checksums(&directory.join(name), passphrase),
         };
-        match verified {
+        let reason = match verified {
             Ok(found) => {
-                intact.insert(name.to_owned(), (found.id.clone(), history.lineage(&found)));
-                BackupCondition::Intact(found)
+                let Some(reason) = history.reason_to_protect(&found) else {
+                    ids.extend(found.id.clone().map(|id| (name.to_owned(), id)));
+                    return BackupCondition::Intact(found);
+                };
+                reason
             }
             Err(BackupError::Damaged { .. } | BackupError::NotABackup { .. }) => {
-                BackupCondition::Damaged
+                return BackupCondition::Damaged;
             }
             Err(error) => {
-                unknown.push((name.to_owned(), error));
-                BackupCondition::Unknown
+                let error = first_error.get_or_insert(error);
+                format!("they cannot be verified (the first gives: {error})")
             }
-        }
+        };
+        protected.entry(reason).or_default().push(name.to_owned());
+        BackupCondition::Protected
     };
-    let OldBackups { expired, needed } =
-        retention::old_backups(names.collect(), (written, history), keep, &mut verify);
-    let ids = Vec::from_iter(expired.iter().filter_map(|name| intact.remove(name)?.0));
-    for name in needed {
-        if let Some(reason) = intact.get(&name).and_then(|it| it.1.reason_to_keep()) {
-            let file = directory.join(name);
-            ctx.note(&format!(
-                "{} stays, because {reason}; delete it when you no longer need it",
-                file.display()
-            ));
-        }
-    }
-    if let Some((_, error)) = unknown.first() {
-        let names = Vec::from_iter(unknown.iter().map(|(name, _)| name.as_str()));
+    let expired = retention::expired(
+        names.collect(),
+        (written, history.latest),
+        keep,
+        &mut verify,
+    );
+    for (reason, names) in protected {
         ctx.note(&format!(
-            "these backups stay, because they cannot be verified: {}; delete them when you no \
-             longer need them (the first gives: {error})",
+            "these backups stay, because {reason}: {}; delete them when you no longer need them",
             names.join(", ")
         ));
     }
+    let ids = Vec::from_iter(expired.iter().filter_map(|name| ids.remove(name)));
     let mut deleted = Vec::new();
     for name in expired {
         let file = directory.join(name);

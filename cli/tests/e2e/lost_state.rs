@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::common::{eventually, finish, text};
@@ -98,6 +98,10 @@ enum Loss {
     QueueForcedEmpty,
 }
 
+fn name_of(file: &Path) -> &str {
+    file.file_name().unwrap().to_str().unwrap()
+}
+
 /// The backups in one directory, with the items of each.
 struct Series {
     name: &'static str,
@@ -121,7 +125,7 @@ impl Series {
         assert_eq!(replaced, None, "{case}");
         let once = BTreeSet::from_iter(self.files.values().flatten().cloned());
         self.notes += &notes;
-        let is_broken_promise = |it: &&PathBuf| !it.exists() && self.notes.contains(text(it));
+        let is_broken_promise = |it: &&PathBuf| !it.exists() && self.notes.contains(name_of(it));
         assert_eq!(self.files.keys().find(is_broken_promise), None, "{case}");
         self.files.retain(|file, _| file.exists());
         let now = BTreeSet::from_iter(self.files.values().flatten().cloned());
@@ -192,11 +196,24 @@ fn check_series(seed: u64) {
             // Each file beyond the limit has a reason, and is named.
             let extra = series.files.iter().rev().skip(series.keep);
             for (file, items) in extra {
-                let name = file.file_name().unwrap().to_str().unwrap();
+                let name = name_of(file);
                 assert!(notes.contains(name), "{case}: {name} is not in {notes}");
                 assert!(loss != Loss::None || !items.is_subset(&ledger.items));
             }
             assert_eq!(notes.is_empty(), loss == Loss::None, "{case}: {notes}");
+        }
+    }
+    // A new cluster id must not end the protection of any of them.
+    for name in PROCESSES {
+        ledger.site.take(name).kill_9();
+    }
+    fs::remove_dir_all(ledger.site.path("master-0/raft")).unwrap();
+    ledger.site.run("master-0", &[]);
+    ledger.items.clear();
+    eventually("a secret is accepted", || ledger.add_secret().then_some(()));
+    for series in &mut series {
+        for _ in 0..=series.keep {
+            series.back_up(&ledger, true, "a new cluster");
         }
     }
 }

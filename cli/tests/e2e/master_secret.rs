@@ -272,9 +272,14 @@ fn a_series_of_backups_keeps_the_secrets_of_every_cluster_that_lost_its_registry
             notes.clone_from(&backup.stderr);
             file = backup.json()["file"].as_str().unwrap().into();
         }
-        assert_eq!(fs::read_dir(&backups).unwrap().count(), keep + n_earlier);
+        assert_eq!(
+            fs::read_dir(&backups).unwrap().count(),
+            keep * (n_earlier + 1)
+        );
         assert!(
-            clusters.iter().all(|it| notes.contains(text(&it.0))),
+            clusters
+                .iter()
+                .all(|it| notes.contains(text(it.0.strip_prefix(&backups).unwrap()))),
             "{notes}"
         );
         clusters.push((file, std::mem::take(&mut history.ledger)));
