@@ -157,6 +157,8 @@ class GeneratedClient(unittest.TestCase):
         listed = queue.ListJobs(request, timeout=TIMEOUT, metadata=[("allot-job-format", "2")])
         self.assertEqual([(job.proc, job.state) for job in listed.jobs], [(2, "idle"), (4, "idle"), (6, "idle")])
         self.assertEqual(listed.jobs[0].spec.options.array_throttle, 1)
+        # An entry would bring back an option that a client clears in its copy.
+        self.assertNotIn("ArrayThrottle", [it.name for it in listed.jobs[0].spec.policies.items])
 
         request = summaries.SummaryRequest(jobs=[{"id": array}], unfinished=True)
         pages = summaries_grpc.SummariesStub(channel).Summarize(request, timeout=TIMEOUT)

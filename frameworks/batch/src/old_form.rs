@@ -2,7 +2,7 @@
 //!
 //! Whatever is sent or stored has both forms, so that an older client, queue or replica reads it
 //! rightly. Whatever is received or loaded has only the fields. [`TranslatingCodec`] does this for
-//! calls, and the store for records. Only a listed job has [one form](ListingForm) by default.
+//! calls, and the store for records. Only a listed job has [one form](ListingForm).
 
 use std::marker::PhantomData;
 
@@ -47,16 +47,17 @@ fn add_policies(spec: &mut JobSpec) {
 ///
 /// A client that was generated for 0.3.0 keeps an unknown field, and sends it back with a changed
 /// copy of the job. The field would then override its changes, so a caller has to ask for it.
+/// It then gets no policy beside it, which would bring back an option that it has cleared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ListingForm {
     Policies,
-    Both,
+    Fields,
 }
 
 impl ListingForm {
     pub(crate) fn of<T>(request: &tonic::Request<T>) -> Self {
         match request.metadata().get("allot-job-format") {
-            Some(format) if format == "2" => Self::Both,
+            Some(format) if format == "2" => Self::Fields,
             _ => Self::Policies,
         }
     }
@@ -141,6 +142,21 @@ impl<T: OldForm> OldForm for Box<T> {
     }
 }
 
+macro_rules! listings {
+    ($($message:ty),*) => {$(
+        impl OldForm for $message {
+            fn for_each_spec(&mut self, change: fn(&mut JobSpec)) {
+                self.jobs.for_each_spec(change);
+            }
+
+            /// [`ListingForm::apply`] has chosen the form.
+            fn add_old_form(&mut self) {}
+        }
+    )*};
+}
+
+listings!(allot::ListHistoryResponse, allot::ListJobsResponse);
+
 macro_rules! specs_in {
     ($($message:ty { $($field:ident),* })*) => {$(
         impl OldForm for $message {
@@ -156,8 +172,6 @@ specs_in! {
     allot::JobParallel { nodes }
     allot::JobTable { patterns }
     allot::JobView { spec }
-    allot::ListHistoryResponse { jobs }
-    allot::ListJobsResponse { jobs }
     allot::ProcRun { changes }
     allot::SubmitJobsRequest { clusters }
     allot::WhyJobResponse { job }
