@@ -87,7 +87,7 @@ pub(super) fn sweep(
 ) -> Vec<PathBuf> {
     let mut removed = Vec::new();
     let cutoff = (runtime::now().as_millis() / 1000).saturating_sub(ORPHAN_SECONDS);
-    // A directory that somebody has deleted still has its checksums.
+    // A deleted directory still has checksum records, which must be removed too.
     let mut names = damaged(replicas, root);
     let entries = fs::read_dir(root).into_iter().flatten().flatten();
     names.extend(entries.map(|entry| entry.file_name().to_string_lossy().into_owned()));
