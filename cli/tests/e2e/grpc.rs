@@ -18,7 +18,7 @@ fn the_proto_files_describe_every_method_and_generate_a_working_client() {
     let mut cases = Command::new(python.join("bin/python"));
     cases.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/grpc/test_protocols.py"));
     let ended = finish(cases.env("ALLOT_TEST_SERVERS", servers.to_string()));
-    assert!(ended.stderr.contains("Ran 5 tests"), "{ended:?}");
+    assert!(ended.stderr.contains("Ran 9 tests"), "{ended:?}");
     ended.ok();
     assert_eq!(cluster.terminate(), 0);
 }

@@ -4,6 +4,7 @@
 """
 
 import importlib
+import itertools
 import json
 import os
 import re
@@ -293,6 +294,101 @@ class GeneratedClient(unittest.TestCase):
         self.assertEqual(status.state, mesos.TASK_ERROR, status)
         self.assertIn("upgrade the agent", status.message)
         send(type="TEARDOWN")
+
+
+class JobOptions(unittest.TestCase):
+    """The oracle is the rule for all other fields of a job: what a request does not name stays."""
+
+    def setUp(self):
+        self.batch = importlib.import_module("allot.v1.batch_pb2")
+        channel = self.enterContext(connect(SERVERS["batch"]))
+        self.queue = importlib.import_module("allot.v1.batch_pb2_grpc").BatchStub(channel)
+
+    def submit(self, template, procs):
+        template = {"executable": "/bin/true", "initial_dir": "/", "hold": True, **template}
+        cluster = {"owner": "ann", "batch_name": "", "template": template, "procs": procs}
+        return self.queue.SubmitJobs(self.batch.SubmitJobsRequest(clusters=[cluster]), timeout=TIMEOUT).clusters[0].cluster
+
+    def edit(self, selection, changes):
+        self.queue.EditJobs(self.batch.EditJobsRequest(selection=selection, changes=changes), timeout=TIMEOUT)
+
+    def specs(self, cluster):
+        request = self.batch.ListJobsRequest(selection={"clusters": [cluster]}, whole=True)
+        return [job.spec for job in self.queue.ListJobs(request, timeout=TIMEOUT, metadata=[("allot-job-format", "2")]).jobs]
+
+    def test_a_job_keeps_what_its_changes_do_not_name(self):
+        fields = {"TimeLimit": "time_limit_seconds", "ContainerWorkdir": "container_workdir"}
+
+        def subsets(values):
+            chosen = (itertools.combinations(values.items(), n) for n in range(len(values) + 1))
+            return [dict(it) for it in itertools.chain(*chosen)]
+
+        def described(values):
+            """Each option as a field, as an entry, or as both, which is how the CLI sends it."""
+            for entries, options in itertools.product(subsets(values), subsets({it: values[it] for it in fields})):
+                spec = {}
+                if entries:
+                    spec["policies"] = {"items": [{"name": name, "value": json.dumps(it)} for name, it in entries.items()]}
+                if options:
+                    spec["options"] = {fields[name]: it for name, it in options.items()}
+                yield spec, entries, options
+
+        def listed(spec):
+            options = {name: getattr(spec.options, it) for name, it in fields.items() if spec.options.HasField(it)}
+            return {**{it.name: json.loads(it.value) for it in spec.policies.items}, **options}
+
+        own = described({"TimeLimit": 70, "ContainerWorkdir": "/own", "PeriodicRemove": False})
+        jobs = list(itertools.product(own, [[], [28], [54], [28, 54]]))
+        procs = [{"count": 1, "changes": {**changes, "reset": reset}} for (changes, _, _), reset in jobs]
+        for template, entries, options in described({"TimeLimit": 80, "ContainerWorkdir": "/all", "PeriodicHold": False}):
+            cluster = self.submit({**template, "container": {"image": "127.0.0.1:1/unused"}}, procs)
+            for spec, ((changes, own_entries, own_options), reset) in zip(self.specs(cluster), jobs, strict=True):
+                # As in 0.3.0, `policies` is one field, and an option that has an entry is part of it.
+                is_replaced = own_entries or 28 in reset
+                kept = {name: it for name, it in {**entries, **options}.items() if not (is_replaced and name in entries)}
+                kept = {name: it for name, it in kept.items() if not (54 in reset and name in fields)}
+                self.assertEqual(listed(spec), {**kept, **own_entries, **own_options}, (template, changes, reset))
+            self.queue.RemoveJobs(self.batch.JobActionRequest(selection={"clusters": [cluster]}), timeout=TIMEOUT)
+
+    def test_what_the_jobs_repeat_of_their_template_is_limited(self):
+        template = {"policies": {"items": [{"name": "PeriodicHold", "value": f'Owner == "{"x" * 10_000}"'}]}}
+        procs = [{"count": 1, "changes": {"options": {"time_limit_seconds": 1}}}] * 10_000
+        self.assertRaisesRegex(grpc.RpcError, "submit fewer at a time", self.submit, template, procs)
+
+    def test_no_job_passes_the_throttle_of_its_cluster(self):
+        template, higher = {"options": {"array_throttle": 0}, "hold": False}, {"options": {"array_throttle": 2}}
+        self.assertRaisesRegex(grpc.RpcError, "whole cluster", self.submit, template, [{"count": 2, "changes": higher}])
+        cluster = self.submit(template, [{"count": 1}, {"count": 1, "changes": template}])
+        first = {"cluster": cluster, "proc": 0}
+        self.assertRaisesRegex(grpc.RpcError, "whole cluster", self.edit, {"jobs": [first]}, higher)
+        self.assertEqual([it.options.array_throttle for it in self.specs(cluster)], [0, 0])
+        why = self.queue.WhyJob(self.batch.ShowJobRequest(job=first), timeout=TIMEOUT)
+        self.assertIn("`EditJobs` resumes it", str(why))
+        # The entry means what it did in 0.3.0.
+        self.queue.HoldJobs(self.batch.JobActionRequest(selection={"clusters": [cluster]}), timeout=TIMEOUT)
+        self.edit({"jobs": [first]}, {"policies": {"items": [{"name": "ArrayThrottle", "value": "2"}]}})
+        self.assertEqual([it.options.array_throttle for it in self.specs(cluster)], [2, 0])
+
+    def test_an_edit_of_slurms_settings_takes_effect_or_is_rejected(self):
+        settings = {"partition": "batch", "tasks_per_node": [1], "submit_dir": "/", "output": "/dev/null"}
+        cluster = self.submit({"options": {"slurm": settings}}, [{"count": 1}])
+        selection = {"clusters": [cluster]}
+        (before,) = [it.options.slurm for it in self.specs(cluster)]
+        editable = {"input", "output", "error", "appends", "warning"}
+        others = {"warning": {"signal": 10, "seconds": 5}, "labels": {"comment": "x"}, "tasks_per_node": [2]}
+        for field in before.DESCRIPTOR.fields:
+            value = others.get(field.name) or {field.TYPE_BOOL: True, field.TYPE_STRING: "other"}.get(field.type, 3)
+            with self.subTest(field.name):
+                self.assertRaisesRegex(grpc.RpcError, "SlurmJob", self.edit, selection, {"options": {"slurm": {field.name: value}}})
+                changes = {"options": {"slurm": {**settings, field.name: value}}}
+                if field.name in editable:
+                    self.edit(selection, changes)
+                    self.assertEqual(self.specs(cluster)[0].options.slurm, type(before)(**changes["options"]["slurm"]))
+                else:
+                    self.assertRaisesRegex(grpc.RpcError, "SlurmJob", self.edit, selection, changes)
+        changes = {"options": {"slurm": settings}}
+        self.assertRaisesRegex(grpc.RpcError, "SlurmJob", self.submit, {}, [{"count": 1, "changes": changes}])
+        self.assertRaisesRegex(grpc.RpcError, "SlurmJob", self.edit, {"clusters": [self.submit({}, [{"count": 1}])]}, changes)
 
 
 if __name__ == "__main__":

@@ -4,6 +4,8 @@
 //! rightly. Whatever is received or loaded has only the fields. [`TranslatingCodec`] does this for
 //! calls, and the store for records. Only a listed job has [one form](ListingForm).
 
+mod requests;
+
 use std::marker::PhantomData;
 
 use allotment_proto::internal::allot::{self, JobSpec, JobVariable};
@@ -12,6 +14,7 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic_prost::{ProstDecoder, ProstEncoder};
 
+use self::requests::RequestError;
 use crate::internal::core::factory::StoredFactory;
 use crate::internal::core::record::{StoredCluster, StoredEnd, StoredJob};
 use crate::internal::core::schedules::StoredSchedule;
@@ -28,6 +31,12 @@ pub(crate) trait OldForm {
 
     fn remove_old_form(&mut self) {
         self.for_each_spec(lift_policies);
+    }
+
+    /// Translates a message that a peer has sent.
+    fn on_received(&mut self) -> Result<(), RequestError> {
+        self.remove_old_form();
+        Ok(())
     }
 }
 
@@ -122,6 +131,20 @@ impl OldForm for allot::EditJobsRequest {
             job_options::set_policy(&mut self.changes, TIME_LIMIT, seconds);
         }
     }
+
+    fn on_received(&mut self) -> Result<(), RequestError> {
+        requests::translate_edit(self)
+    }
+}
+
+impl OldForm for allot::SubmitJobsRequest {
+    fn for_each_spec(&mut self, change: fn(&mut JobSpec)) {
+        self.clusters.for_each_spec(change);
+    }
+
+    fn on_received(&mut self) -> Result<(), RequestError> {
+        requests::translate_submission(self)
+    }
 }
 
 impl<T: OldForm> OldForm for Option<T> {
@@ -173,7 +196,6 @@ specs_in! {
     allot::JobTable { patterns }
     allot::JobView { spec }
     allot::ProcRun { changes }
-    allot::SubmitJobsRequest { clusters }
     allot::WhyJobResponse { job }
 
     StoredCluster { template, runs, tables }
@@ -246,7 +268,7 @@ impl<T: Message + OldForm + Default> Decoder for Translating<ProstDecoder<T>> {
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<T>, Status> {
         let mut message = self.0.decode(buffer)?;
-        message.remove_old_form();
+        message.as_mut().map(T::on_received).transpose()?;
         Ok(message)
     }
 }

@@ -11,7 +11,8 @@ use super::job::{BatchJobState, JobKey};
 use super::plugins::scheme;
 use super::submit::{check_length, check_spec};
 use super::{QueueCore, QueueRejection, QueueReply, QueueTicket};
-use crate::internal::job_options;
+use crate::internal::job_options::slurm::is_valid_edit;
+use crate::internal::job_options::{self, SLURM_JOB};
 use crate::internal::submit::{edit, spec};
 
 /// The most bytes of edits that one job accumulates.
@@ -35,10 +36,7 @@ pub(crate) fn merge_changes(before: &JobSpec, changes: &JobSpec) -> JobSpec {
     JobSpec {
         attributes: merge(&before.attributes, &changes.attributes),
         policies: merge(&before.policies, &changes.policies),
-        options: match (before.options.clone(), changes.options.clone()) {
-            (Some(old), Some(new)) => Some(Box::new(job_options::merge(*old, *new))),
-            (old, new) => old.or(new),
-        },
+        options: job_options::merge_if_set(before.options.clone(), changes.options.clone()),
         ..spec::overlay(before, changes)
     }
 }
@@ -207,7 +205,17 @@ impl QueueCore {
         let mut ids: BTreeSet<u32> = keys.iter().map(|key| key.cluster).collect();
         ids.extend(self.whole_clusters(selection));
         let mut clusters = ids.iter().filter_map(|id| self.clusters.get(id));
-        match clusters.find_map(|it| job_options::misplaced(changes, &it.template)) {
+        let misplaced = clusters.find_map(|it| job_options::misplaced(changes, &it.template));
+        let changes_fixed_slurm_setting = || {
+            let edited = job_options::of(changes).slurm.as_ref()?;
+            let mut current = keys.iter().filter_map(|key| {
+                let (job, cluster) = (self.jobs.get(key)?, self.clusters.get(&key.cluster)?);
+                Some(job.spec(*key, cluster).options.and_then(|it| it.slurm))
+            });
+            let is_valid = current.all(|it| it.is_some_and(|it| is_valid_edit(&it, edited)));
+            (!is_valid).then_some(SLURM_JOB)
+        };
+        match misplaced.or_else(changes_fixed_slurm_setting) {
             Some(name) => Err(QueueRejection::Invalid(
                 JobSpecError::InvalidOption { name }.into(),
             )),

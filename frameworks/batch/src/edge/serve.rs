@@ -31,7 +31,6 @@ use crate::internal::core::submit_machine::SubmitMachine;
 use crate::internal::core::{
     InvalidQueueRequest, JobAction, QueueCore, QueueRejection, QueueReply, view,
 };
-use crate::internal::job_options;
 use crate::internal::protocol::{self, DEFERRED_HEADER, Relocation};
 use crate::internal::store::{HistoryJob, HistoryReader, QueueStoreError};
 use crate::local_files::LocalFiles;
@@ -212,7 +211,6 @@ impl QueueServer {
             spool_dir::take_rows(&server.spool_dir, &caller, &mut request)?;
             let (group, mut locations) = (server.directory.group(), Vec::new());
             for cluster in &mut request.clusters {
-                job_options::inherit_cluster_options(cluster);
                 let location = server.locate(group.as_ref(), origin.as_ref(), cluster)?;
                 if !location.is_remote {
                     let checked = output_paths::check(cluster);

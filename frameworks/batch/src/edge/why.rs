@@ -163,6 +163,11 @@ impl JobDiagnosis {
         if let Some((name, max)) = &self.exhausted_limit {
             let max = Fixed::from_thousandths(*max);
             lines.push(match crate::internal::core::limits::is_of_cluster(name) {
+                true if max == Fixed::default() => {
+                    "its cluster is paused by a throttle of 0; the gRPC call `EditJobs` resumes it \
+                     with a higher `array_throttle`"
+                        .to_owned()
+                }
                 true => format!(
                     "its array limit or max_materialize lets {max} jobs of its cluster run at a time"
                 ),

@@ -38,6 +38,7 @@ pub(crate) struct OptionAttribute {
     pub(crate) is_user_option: bool,
     get: fn(&JobOptions) -> Option<Value>,
     set: fn(&mut JobOptions, Value) -> Option<()>,
+    clear: fn(&mut JobOptions),
 }
 
 impl OptionAttribute {
@@ -56,6 +57,10 @@ impl OptionAttribute {
         let value = serde_json::from_str(literal).ok();
         value.and_then(|it| (self.set)(options, it)).is_some()
     }
+
+    pub(crate) fn clear(&self, options: &mut JobOptions) {
+        (self.clear)(options);
+    }
 }
 
 macro_rules! scalar {
@@ -65,6 +70,7 @@ macro_rules! scalar {
             is_user_option: $is_user_option,
             get: |options| options.$field.as_ref().map(|it| json!(it)),
             set: |options, value| put(&mut options.$field, serde_json::from_value(value).ok()),
+            clear: |options| options.$field = None,
         }
     };
 }
@@ -88,6 +94,7 @@ pub(crate) static OPTION_ATTRIBUTES: [OptionAttribute; 11] = [
             let seconds = lifted.or_else(|| serde_json::from_value(value).ok());
             put(&mut options.time_limit_seconds, seconds)
         },
+        clear: |options| options.time_limit_seconds = None,
     },
     OptionAttribute {
         name: SLURM_JOB,
@@ -97,6 +104,7 @@ pub(crate) static OPTION_ATTRIBUTES: [OptionAttribute; 11] = [
             let job = from_json_text::<SlurmJob>(&value);
             put(&mut options.slurm, job.map(SlurmSettings::from))
         },
+        clear: |options| options.slurm = None,
     },
     OptionAttribute {
         name: SLURM_NODES,
@@ -106,6 +114,7 @@ pub(crate) static OPTION_ATTRIBUTES: [OptionAttribute; 11] = [
             let request = from_json_text::<NodeRequest>(&value);
             put(&mut options.node_sizing, request.map(NodeSizing::from))
         },
+        clear: |options| options.node_sizing = None,
     },
     OptionAttribute {
         name: SLURM_MAIL,
@@ -115,6 +124,7 @@ pub(crate) static OPTION_ATTRIBUTES: [OptionAttribute; 11] = [
             let request = from_json_text::<MailRequest>(&value);
             put(&mut options.mail, request.map(JobMail::from))
         },
+        clear: |options| options.mail = None,
     },
     OptionAttribute {
         name: "ProjectSnapshot",
@@ -128,6 +138,7 @@ pub(crate) static OPTION_ATTRIBUTES: [OptionAttribute; 11] = [
             let project = value.as_str().and_then(JobProject::from_uri);
             put(&mut options.project, project.map(JobSnapshot::from))
         },
+        clear: |options| options.project = None,
     },
 ];
 
@@ -143,6 +154,10 @@ pub(crate) fn advice(name: &str) -> &'static str {
         SLURM_MAIL => {
             "set `mail` in the template at submission, with recipients in `to`, and single types \
              such as BEGIN, END and FAIL"
+        }
+        SLURM_JOB => {
+            "submit the job with `sbatch`. An edit must repeat all of the job's `slurm` as it is \
+             listed, and can change only `input`, `output`, `error`, `appends` and `warning`"
         }
         SLURM_NODES => {
             "set `node_sizing` beside `slurm` in the template, with `nodes_min` from 1 to `nodes_max`"

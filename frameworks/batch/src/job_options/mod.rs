@@ -83,6 +83,17 @@ pub(crate) fn merge(before: JobOptions, changes: JobOptions) -> JobOptions {
     )
 }
 
+/// [`merge`] for the field of a job's description.
+pub(crate) fn merge_if_set(
+    before: Option<Box<JobOptions>>,
+    changes: Option<Box<JobOptions>>,
+) -> Option<Box<JobOptions>> {
+    match (before, changes) {
+        (Some(old), Some(new)) => Some(Box::new(merge(*old, *new))),
+        (old, new) => old.or(new),
+    }
+}
+
 /// The option with this name in any case, as the names of attributes are compared.
 pub(crate) fn option_named(name: &str) -> Option<&'static OptionAttribute> {
     (OPTION_ATTRIBUTES.iter()).find(|it| it.is_user_option && it.name.eq_ignore_ascii_case(name))
@@ -121,22 +132,6 @@ pub(crate) fn replacing_changes(
     changes.chain(patterns).filter(|it| replaces_options(it))
 }
 
-/// Repeats the throttle and the dependencies in those changes, because they apply to the whole cluster.
-pub(crate) fn inherit_cluster_options(cluster: &mut ClusterSubmission) {
-    let common = JobOptions {
-        array_throttle: of(&cluster.template).array_throttle,
-        dependencies: of(&cluster.template).dependencies.clone(),
-        ..JobOptions::default()
-    };
-    if common == JobOptions::default() {
-        return;
-    }
-    for changes in replacing_changes(cluster) {
-        let own = of_mut(changes);
-        *own = merge(common.clone(), std::mem::take(own));
-    }
-}
-
 /// The first option in `changes` that only a template can set, unless it repeats the template's.
 pub(crate) fn misplaced(changes: &JobSpec, template: &JobSpec) -> Option<&'static str> {
     let options = changes.options.as_ref()?;
@@ -153,6 +148,10 @@ pub(crate) fn ineffective_change(changes: &JobSpec, template: &JobSpec) -> Optio
     // A throttle counts the jobs that have it, so one job cannot introduce it.
     if own.array_throttle.is_some() && throttle(template).is_none() {
         return Some(ARRAY_THROTTLE);
+    }
+    // Only a template makes a job one of Slurm's, and then its jobs have no changes.
+    if own.slurm.is_some() {
+        return Some(SLURM_JOB);
     }
     let has_image = changes.container.is_some() || template.container.is_some();
     let is_own =

@@ -124,6 +124,19 @@ macro_rules! same_fields {
 same_fields!(SlurmJob => SlurmSettings, Warning);
 same_fields!(SlurmSettings => SlurmJob, WarningSignal);
 
+/// Whether `edited` differs from `current` only in settings that a job reads when it starts.
+pub(crate) fn is_valid_edit(current: &SlurmSettings, edited: &SlurmSettings) -> bool {
+    let fixed = |settings: &SlurmSettings| SlurmSettings {
+        input: None,
+        output: None,
+        error: None,
+        appends: false,
+        warning: None,
+        ..settings.clone()
+    };
+    fixed(current) == fixed(edited)
+}
+
 impl SlurmJob {
     /// The settings in the value of the job's attribute `SlurmJob`.
     pub fn from_literal(literal: &str) -> Option<Self> {

@@ -4,10 +4,12 @@ use allotment_proto::internal::allot::{JobSpec, JobVariable};
 use allotment_types::Fixed;
 use allotment_types::gpus::is_fraction;
 
+use crate::internal::job_options;
+
 /// The number in `reset` of `policies` and `options`, which change as one field.
-const POLICIES_AND_OPTIONS: u32 = 28;
+pub(crate) const POLICIES_AND_OPTIONS: u32 = 28;
 /// The number of `options` itself.
-const OPTIONS: u32 = 54;
+pub(crate) const OPTIONS: u32 = 54;
 
 /// Whether these changes replace the policies and the options of their template.
 pub(crate) fn replaces_options(changes: &JobSpec) -> bool {
@@ -173,7 +175,10 @@ pub fn of_node(mut spec: JobSpec, node: u32) -> JobSpec {
         .iter()
         .flat_map(|nodes| std::iter::repeat_n(&nodes.changes, nodes.count as usize));
     if let Some(Some(changes)) = changes_by_node.nth(node as usize) {
+        let of_job = spec.options.clone();
         spec = overlay(&spec, changes);
+        // A node with policies of its own still has its job's time limit.
+        spec.options = job_options::merge_if_set(of_job, spec.options);
     }
     substitute_number(&mut spec, NODE_PLACEHOLDER, node);
     spec
