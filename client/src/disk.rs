@@ -165,10 +165,11 @@ impl DiskMonitor {
         }
     }
 
-    /// Records damage that has been repaired already, so that it is no reason to step down.
+    /// Records damage that has been dealt with already, so that it is no reason to step down.
+    /// `detail` says how.
     pub fn report_repaired(&self, detail: &str) {
         let fault = self.fault_of(DiskFaultKind::Damaged, detail);
-        error!(directory = %self.0.directory.display(), "{fault}; it has been repaired");
+        error!(directory = %self.0.directory.display(), "{fault}");
         self.lock().ended = Some((fault, now()));
     }
 

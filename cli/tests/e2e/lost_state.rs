@@ -346,3 +346,46 @@ fn a_lost_spooled_file_fails_its_job_and_the_backups_until_the_job_is_removed() 
         site.allot(&["backup", "file"]).ok();
     }
 }
+
+#[test]
+fn a_single_queue_warns_that_its_lost_checksums_can_hide_a_lost_file() {
+    let mut site = NamedProcessCluster::start(false);
+    site.add("batch");
+    fs::write(site.path("input"), "data").unwrap();
+    let submit = "executable = /bin/true\ntransfer_input_files = input\nhold = true\nqueue\n";
+    fs::write(site.path("job.sub"), submit).unwrap();
+    finish(site.command(&["-spool", "job.sub"]).arg0("condor_submit")).ok();
+    // Without replicas, only the scrub syncs them, and a loss before that looks like a power failure.
+    let synced = site.path("batch/replica/checksums.extent");
+    eventually("the checksums are synced", || synced.exists().then_some(()));
+    assert_eq!(site.take("batch").terminate(), 0);
+    fs::remove_file(spooled(&site, 1, "input")).unwrap();
+    fs::remove_file(site.path("batch/replica/checksums")).unwrap();
+    site.run("batch", &[]);
+
+    let warning = "files that were deleted or changed with them go unnoticed";
+    eventually("the status has the warning", || {
+        let status = site.allot(&["status"]);
+        status.stdout.contains(warning).then_some(())
+    });
+    let log = site.process("batch").stderr();
+    assert!(log.contains(warning) && !log.contains("repaired"), "{log}");
+}
+
+#[test]
+fn an_agent_says_how_to_rejoin_a_master_that_has_gone_back_to_a_snapshot() {
+    let mut ledger = Ledger::start();
+    ledger.while_stopped(|it| it.copy("master-0", "image"));
+    // Each start begins a new term.
+    ledger.while_stopped(|_| {});
+    ledger.site.add("agent-a");
+    ledger.site.wait_for(1, "node", "registered");
+    ledger.while_stopped(|it| it.copy("image", "master-0"));
+
+    eventually("the agent gives its advice", || {
+        let log = ledger.site.process("agent-a").stderr();
+        log.contains("restart this agent").then_some(())
+    });
+    ledger.site.restart("agent-a");
+    ledger.site.wait_for(1, "node", "registered");
+}

@@ -22,7 +22,7 @@ pub(super) fn repair_small_files(directory: &Path, disk: &DiskMonitor) {
     if !repaired.is_empty() {
         let names = repaired.join(" and ");
         disk.report_repaired(&format!(
-            "{names} was missing or differed from the spare copy"
+            "{names} was missing or differed from the spare copy, and has been repaired"
         ));
     }
 }

@@ -20,7 +20,7 @@ use super::tree::{BLOCK_LEN, DataTree, EntryStamp, TreeListing, if_readable};
 pub(super) const CHECKSUMS_FILE: &str = "checksums";
 /// Its record stands for the files that may have been lost together with their own records.
 const UNKNOWN_FILES: &str = "replica/unknown";
-const CHECKSUMS_DAMAGED: &str = "replica/checksums had lost records";
+const CHECKSUMS_DAMAGED: &str = "replica/checksums had lost records, and has been repaired";
 /// The same for a single copy, which has no peer to compare its files with.
 const FILES_UNCHECKED: &str = "replica/checksums had lost records, so files that were deleted or \
     changed with them go unnoticed; copy an earlier backup aside, and compare its files";

@@ -124,9 +124,11 @@ impl DataTree {
         let detail = match self.stored_state() {
             StoredState::Damaged => {
                 self.save(known)?;
-                "replica/state.json was missing or had a wrong checksum"
+                "replica/state.json was missing or had a wrong checksum, and has been repaired"
             }
-            StoredState::Checked(local) if local.id.as_bytes() != id => "replica/id had changed",
+            StoredState::Checked(local) if local.id.as_bytes() != id => {
+                "replica/id had changed, and has been repaired"
+            }
             _ => return Ok(()),
         };
         self.repair_identity()?;
