@@ -103,12 +103,12 @@ async fn why_jobs(ctx: &CliContext, (cluster, proc): (u32, Option<u32>)) -> anyh
     let (id, mut answer) = match (explained, found.example) {
         (Some(explained), _) => explained,
         (None, Some(id)) => why_job(ctx, (id.cluster, Some(id.proc))).await?,
-        (None, None) => {
-            return Err(CliError::NotFound(format!(
+        // A cluster may be in the queue although none of its jobs is materialized yet.
+        (None, None) => why_job(ctx, (cluster, Some(0))).await.map_err(|_| {
+            CliError::NotFound(format!(
                 "cluster {cluster} not found in the queue or the history; see `allot job history`"
             ))
-            .into());
-        }
+        })?,
     };
     let mut title = format!("job {}.{}", id.cluster, id.proc);
     if is_finished_array {

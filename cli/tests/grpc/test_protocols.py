@@ -1,6 +1,6 @@
 """Checks the .proto files against a running cluster, with a client that grpcio generates from them.
 
-`cli/tests/e2e/grpc.rs` runs it, with the components' URLs in ALLOT_TEST_SERVERS.
+`cli/tests/e2e/grpc.rs` runs it, with the components' URLs in ALLOT_TEST_SERVERS and `allot` in ALLOT_TEST_BINARY.
 """
 
 import importlib
@@ -343,9 +343,8 @@ class JobOptions(unittest.TestCase):
         for template, entries, options in described({"TimeLimit": 80, "ContainerWorkdir": "/all", "PeriodicHold": False}):
             cluster = self.submit({**template, "container": {"image": "127.0.0.1:1/unused"}}, procs)
             for spec, ((changes, own_entries, own_options), reset) in zip(self.specs(cluster), jobs, strict=True):
-                # As in 0.3.0, `policies` is one field, and an option that has an entry is part of it.
-                is_replaced = own_entries or 28 in reset
-                kept = {name: it for name, it in {**entries, **options}.items() if not (is_replaced and name in entries)}
+                # As in 0.3.0, `policies` is one field, and an option that is only an entry is part of it.
+                kept = options if own_entries or 28 in reset else {**entries, **options}
                 kept = {name: it for name, it in kept.items() if not (54 in reset and name in fields)}
                 self.assertEqual(listed(spec), {**kept, **own_entries, **own_options}, (template, changes, reset))
             self.queue.RemoveJobs(self.batch.JobActionRequest(selection={"clusters": [cluster]}), timeout=TIMEOUT)
@@ -364,10 +363,46 @@ class JobOptions(unittest.TestCase):
         self.assertEqual([it.options.array_throttle for it in self.specs(cluster)], [0, 0])
         why = self.queue.WhyJob(self.batch.ShowJobRequest(job=first), timeout=TIMEOUT)
         self.assertIn("`EditJobs` resumes it", str(why))
-        # The entry means what it did in 0.3.0.
+        entry = {"items": [{"name": "ArrayThrottle", "value": "2"}]}
+        for changes in [{"policies": entry}, {"attributes": entry}]:
+            self.assertRaisesRegex(grpc.RpcError, "whole cluster", self.edit, {"jobs": [first]}, changes)
+        # A client can send back what it has listed, or name each job.
+        self.edit({"jobs": [first]}, {"options": {"array_throttle": 0, "time_limit_seconds": 9}})
         self.queue.HoldJobs(self.batch.JobActionRequest(selection={"clusters": [cluster]}), timeout=TIMEOUT)
-        self.edit({"jobs": [first]}, {"policies": {"items": [{"name": "ArrayThrottle", "value": "2"}]}})
-        self.assertEqual([it.options.array_throttle for it in self.specs(cluster)], [2, 0])
+        self.edit({"jobs": [first, {**first, "proc": 1}]}, higher)
+        self.assertEqual([it.options.array_throttle for it in self.specs(cluster)], [2, 2])
+
+        pause, limit = {"options": {"array_throttle": 0}}, {"max_running": 3}
+        for template, own, edits in [
+            ({**pause, **limit}, None, []),
+            (pause, limit, []),
+            (pause, None, [limit]),
+            (limit, None, [pause]),
+            (pause, None, [{"attributes": {"items": [{"name": "JobMaterializeLimit", "value": "3"}]}}]),
+        ]:
+            selection = {"clusters": [cluster := self.submit(template, [{"count": 2, "changes": own}])]}
+            for changes in edits:
+                self.edit(selection, changes)
+            self.queue.ReleaseJobs(self.batch.JobActionRequest(selection=selection), timeout=TIMEOUT)
+            why = self.queue.WhyJob(self.batch.ShowJobRequest(job={"cluster": cluster, "proc": 0}), timeout=TIMEOUT)
+            self.assertIn("its cluster is paused", str(why), (template, own, edits))
+
+        cluster = self.submit({"max_running": 0}, [{"count": 2}])
+        command = [os.environ["ALLOT_TEST_BINARY"], "why", str(cluster)]
+        with tempfile.TemporaryDirectory() as home:
+            why = subprocess.check_output(command, env={"ALLOT_MASTER": SERVERS["master"], "HOME": home}, text=True)
+        self.assertIn(f"job {cluster}.0", why)
+
+    def test_a_misspelt_policy_is_rejected(self):
+        selection = {"clusters": [self.submit({}, [{"count": 1}])]}
+        for name in ["OnExitHold", "PeriodicRemove", "LeaveJobInQueue", "DeferralTime", "TimeLimit"]:
+            command = "leave_in_queue" if name == "LeaveJobInQueue" else re.sub("(?<=.)([A-Z])", r"_\1", name).lower()
+            for spelling in [command, command.upper(), name.lower()]:
+                changes = {"policies": {"items": [{"name": spelling, "value": "true"}]}}
+                self.assertRaisesRegex(grpc.RpcError, name, self.submit, changes, [{"count": 1}])
+                self.assertRaisesRegex(grpc.RpcError, name, self.submit, {}, [{"count": 1, "changes": changes}])
+                self.assertRaisesRegex(grpc.RpcError, name, self.edit, selection, changes)
+        self.assertRaisesRegex(grpc.RpcError, "ContainerWorkdir", self.edit, selection, {"options": {"container_workdir": "/x"}})
 
     def test_an_edit_of_slurms_settings_takes_effect_or_is_rejected(self):
         settings = {"partition": "batch", "tasks_per_node": [1], "submit_dir": "/", "output": "/dev/null"}
@@ -386,6 +421,20 @@ class JobOptions(unittest.TestCase):
                     self.assertEqual(self.specs(cluster)[0].options.slurm, type(before)(**changes["options"]["slurm"]))
                 else:
                     self.assertRaisesRegex(grpc.RpcError, "SlurmJob", self.edit, selection, changes)
+        self.edit(selection, {"options": {"slurm": {**settings, "output": "/moved"}}})
+        shown = self.queue.ShowJob(self.batch.ShowJobRequest(job={"cluster": cluster, "proc": 0}), timeout=TIMEOUT)
+        self.assertEqual(shown.output, "/moved")
+
+        # The job runs the script among its variables, and opens the files in its settings.
+        names, pairs = {"items": ["x"]}, {"items": [{"name": "x", "value": "/x"}]}
+        ignored = [{it: "/x"} for it in ["executable", "input", "output", "error"]]
+        ignored += [{it: names} for it in ["arguments", "transfer_input", "transfer_output"]]
+        ignored += [{it: pairs} for it in ["environment", "output_remaps"]]
+        ignored += [{"attributes": {"items": [{"name": it, "value": '"a=b"'}]}} for it in ["Cmd", "Args", "Env", "Out"]]
+        for changes in ignored:
+            self.assertRaisesRegex(grpc.RpcError, "of a Slurm job would have no effect", self.edit, selection, changes)
+        self.edit(selection, {"executable": "/bin/true", "priority": 1})
+
         changes = {"options": {"slurm": settings}}
         self.assertRaisesRegex(grpc.RpcError, "SlurmJob", self.submit, {}, [{"count": 1, "changes": changes}])
         self.assertRaisesRegex(grpc.RpcError, "SlurmJob", self.edit, {"clusters": [self.submit({}, [{"count": 1}])]}, changes)

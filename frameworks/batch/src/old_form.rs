@@ -14,7 +14,7 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic_prost::{ProstDecoder, ProstEncoder};
 
-use self::requests::RequestError;
+use self::requests::InheritsTooMuch;
 use crate::internal::core::factory::StoredFactory;
 use crate::internal::core::record::{StoredCluster, StoredEnd, StoredJob};
 use crate::internal::core::schedules::StoredSchedule;
@@ -33,8 +33,13 @@ pub(crate) trait OldForm {
         self.for_each_spec(lift_policies);
     }
 
+    /// Translates a message for a peer.
+    fn on_sending(&mut self) {
+        self.add_old_form();
+    }
+
     /// Translates a message that a peer has sent.
-    fn on_received(&mut self) -> Result<(), RequestError> {
+    fn on_received(&mut self) -> Result<(), InheritsTooMuch> {
         self.remove_old_form();
         Ok(())
     }
@@ -131,10 +136,6 @@ impl OldForm for allot::EditJobsRequest {
             job_options::set_policy(&mut self.changes, TIME_LIMIT, seconds);
         }
     }
-
-    fn on_received(&mut self) -> Result<(), RequestError> {
-        requests::translate_edit(self)
-    }
 }
 
 impl OldForm for allot::SubmitJobsRequest {
@@ -142,8 +143,15 @@ impl OldForm for allot::SubmitJobsRequest {
         self.clusters.for_each_spec(change);
     }
 
-    fn on_received(&mut self) -> Result<(), RequestError> {
-        requests::translate_submission(self)
+    fn on_sending(&mut self) {
+        requests::mark_as_complete(self);
+        self.add_old_form();
+    }
+
+    fn on_received(&mut self) -> Result<(), InheritsTooMuch> {
+        requests::inherit(self)?;
+        self.remove_old_form();
+        Ok(())
     }
 }
 
@@ -257,7 +265,7 @@ impl<T: Message + OldForm> Encoder for Translating<ProstEncoder<T>> {
     type Error = Status;
 
     fn encode(&mut self, mut message: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        message.add_old_form();
+        message.on_sending();
         self.0.encode(message, buffer)
     }
 }
@@ -268,7 +276,8 @@ impl<T: Message + OldForm + Default> Decoder for Translating<ProstDecoder<T>> {
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<T>, Status> {
         let mut message = self.0.decode(buffer)?;
-        message.as_mut().map(T::on_received).transpose()?;
+        let translated = message.as_mut().map_or(Ok(()), T::on_received);
+        translated.map_err(|error| Status::invalid_argument(error.to_string()))?;
         Ok(message)
     }
 }

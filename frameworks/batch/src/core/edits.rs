@@ -1,18 +1,15 @@
 //! Changes to the description of submitted jobs. They apply from the next run on.
 
-use std::collections::BTreeSet;
-
 use allotment_proto::internal::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
 use prost::Message as _;
 
-use super::error::{InvalidQueueRequest, JobSpecError};
+use super::error::InvalidQueueRequest;
 use super::event_log::JobLogEvent;
 use super::job::{BatchJobState, JobKey};
 use super::plugins::scheme;
 use super::submit::{check_length, check_spec};
 use super::{QueueCore, QueueRejection, QueueReply, QueueTicket};
-use crate::internal::job_options::slurm::is_valid_edit;
-use crate::internal::job_options::{self, SLURM_JOB};
+use crate::internal::job_options;
 use crate::internal::submit::{edit, spec};
 
 /// The most bytes of edits that one job accumulates.
@@ -155,8 +152,8 @@ impl QueueCore {
     ) -> Result<QueueReply, QueueRejection> {
         let changes = validate_changes(changes).map_err(QueueRejection::Invalid)?;
         let keys = self.select(selection)?;
-        self.check_fixed_options(selection, &keys, &changes)?;
-        self.check_effect(&keys, &changes)?;
+        self.check_effect(selection, &keys, &changes)
+            .map_err(QueueRejection::Invalid)?;
         self.check_edited_run_time(&keys, &changes)
             .map_err(|error| QueueRejection::Invalid(error.into()))?;
         let too_large = |key: &&JobKey| {
@@ -193,34 +190,6 @@ impl QueueCore {
         clusters.retain(|id| self.remote.clusters.contains(id));
         clusters.into_iter().for_each(|id| self.update_parking(id));
         Ok(QueueReply::Acted { changed, unchanged })
-    }
-
-    /// An edit may repeat the options that are fixed at submission, but not change them.
-    fn check_fixed_options(
-        &self,
-        selection: &JobSelection,
-        keys: &BTreeSet<JobKey>,
-        changes: &JobSpec,
-    ) -> Result<(), QueueRejection> {
-        let mut ids: BTreeSet<u32> = keys.iter().map(|key| key.cluster).collect();
-        ids.extend(self.whole_clusters(selection));
-        let mut clusters = ids.iter().filter_map(|id| self.clusters.get(id));
-        let misplaced = clusters.find_map(|it| job_options::misplaced(changes, &it.template));
-        let changes_fixed_slurm_setting = || {
-            let edited = job_options::of(changes).slurm.as_ref()?;
-            let mut current = keys.iter().filter_map(|key| {
-                let (job, cluster) = (self.jobs.get(key)?, self.clusters.get(&key.cluster)?);
-                Some(job.spec(*key, cluster).options.and_then(|it| it.slurm))
-            });
-            let is_valid = current.all(|it| it.is_some_and(|it| is_valid_edit(&it, edited)));
-            (!is_valid).then_some(SLURM_JOB)
-        };
-        match misplaced.or_else(changes_fixed_slurm_setting) {
-            Some(name) => Err(QueueRejection::Invalid(
-                JobSpecError::InvalidOption { name }.into(),
-            )),
-            None => Ok(()),
-        }
     }
 
     pub(super) fn edit(&mut self, key: JobKey, changes: &JobSpec) -> bool {

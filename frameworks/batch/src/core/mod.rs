@@ -18,7 +18,8 @@
 //! - [`sharing`]: initial directory or sandbox; `shell`: the wrapper script of a job; `java`: the
 //!   Java universe.
 //! - [`factory`]: late materialization; `edits`: changes to submitted jobs; [`chirp`]: changes by
-//!   the job itself; `time_limits`: changes that reach a run.
+//!   the job itself; `time_limits`: changes that reach a run; `edit_effect`: changes that a job
+//!   would ignore.
 //! - [`eviction`]: evictions that wait for the run to end; [`usage`]: resource usage of running
 //!   jobs.
 //! - `stated_lines`: the summary of a deep queue; `eligibility`: the agents that jobs may use.
@@ -59,6 +60,7 @@ pub(crate) mod container;
 pub(crate) mod deferral;
 mod demand;
 mod dependencies;
+mod edit_effect;
 pub(crate) mod edits;
 mod eligibility;
 mod error;

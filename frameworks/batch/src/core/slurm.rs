@@ -18,7 +18,7 @@ use super::{QueueCore, QueueEffect, launch, shell, summary};
 use crate::internal::job_options;
 use crate::internal::job_options::file_pattern::FileNameValues;
 use crate::internal::job_options::slurm::{
-    AllocatedNode, ArrayMembership, KILL_WAIT, LAUNCH_VARIABLE, NodeFailure, NodeLaunch,
+    AllocatedNode, ArrayMembership, KILL_WAIT, LAUNCH_VARIABLE, NodeFailure, NodeLaunch, SlurmJob,
 };
 use crate::summary::JobPhase;
 
@@ -97,9 +97,8 @@ pub(super) fn build_task(
 }
 
 /// Fills in the files of a batch script, which its supervisor opens.
-pub(super) fn add_outputs(view: &mut JobView, cluster: &JobCluster) {
-    let Some(job) = job_options::slurm_job(&cluster.template).filter(|job| !job.is_allocation)
-    else {
+pub(super) fn add_outputs(view: &mut JobView, cluster: &JobCluster, settings: Option<SlurmJob>) {
+    let Some(job) = settings.filter(|job| !job.is_allocation) else {
         return;
     };
     let (id, proc) = (view.cluster, view.proc);

@@ -21,6 +21,7 @@ use crate::internal::job_options::array::{ARRAY_LEN_MAX, ArrayIndices};
 use crate::internal::job_options::attributes::OPTION_ATTRIBUTES;
 use crate::internal::job_options::mail::MailRequest;
 use crate::internal::job_options::{self, ARRAY_INDICES, DEPENDENCIES, SLURM_JOB, SLURM_MAIL};
+use crate::internal::submit::commands::{POLICIES, PolicyCommand, policy_attributes};
 use crate::internal::submit::spec;
 use crate::internal::submit::values::positive_amount;
 use crate::internal::table::{self, IndexedJobTable, MARKS_MAX};
@@ -393,6 +394,23 @@ fn check_nodes(spec: &JobSpec) -> Result<(), JobSpecError> {
     })
 }
 
+/// The right name of an entry of `policies` that would have no effect: a misspelt policy, or an
+/// option. The edge has converted every well-formed option.
+fn ignored_policy(spec: &JobSpec) -> Option<&'static str> {
+    let mut entries = spec.policies.iter().flat_map(|list| &list.items);
+    entries.find_map(|entry| {
+        let letters = entry.name.replace('_', "");
+        let is_meant = |name: &&str| name.eq_ignore_ascii_case(&letters);
+        let mut options = OPTION_ATTRIBUTES.iter().map(|option| option.name);
+        let policy = || {
+            let is_command = |it: &&PolicyCommand| it.command.eq_ignore_ascii_case(&entry.name);
+            let by_command = POLICIES.iter().find(is_command).map(|it| it.attribute);
+            by_command.or_else(|| policy_attributes().find(is_meant))
+        };
+        (options.find(is_meant)).or_else(|| policy().filter(|name| *name != entry.name))
+    })
+}
+
 pub(super) fn check_spec(spec: &JobSpec) -> Result<(), JobSpecError> {
     const CPUS_MILLI_MAX: u64 = 1_000_000_000;
     const SIZE_MAX: u64 = 1_000_000_000_000;
@@ -457,12 +475,8 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), JobSpecError> {
         }
     }
     check_nodes(spec)?;
-    // The edge has converted every well-formed option that came as a policy.
-    for policy in spec.policies.iter().flat_map(|list| &list.items) {
-        let mut names = OPTION_ATTRIBUTES.iter().map(|option| option.name);
-        if let Some(name) = names.find(|name| name.eq_ignore_ascii_case(&policy.name)) {
-            return Err(JobSpecError::InvalidOption { name });
-        }
+    if let Some(name) = ignored_policy(spec) {
+        return Err(JobSpecError::InvalidOption { name });
     }
     let is_destination = |to: &str| to.starts_with('/') || plugins::scheme(to).is_some();
     if let Some(bad) = spec

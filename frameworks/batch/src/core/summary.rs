@@ -151,8 +151,8 @@ impl ClusterSummaries {
         let mut own = self.plain.clone();
         self.plain.rows = rows;
         own.nodes = (layers().find_map(n_nodes)).map_or(own.nodes, |n| whole(n * 1000));
-        own.throttle = (layers().find_map(|it| it.max_running))
-            .or_else(|| job_options::throttle(with_options));
+        let max_running = layers().find_map(|it| it.max_running);
+        own.throttle = job_options::lower_throttle(max_running, job_options::of(with_options));
         own.time_limit = job_options::time_limit(with_options);
         own.slurm = own.slurm.and_then(|_| slurm_literal(with_options));
         let is_same = |it: &ClusterSummary| {

@@ -1,16 +1,13 @@
-//! Edits of a job's time limit, which also apply to its current run, and edits that would have no
-//! effect.
+//! Edits of a job's time limit, which also apply to its current run.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_proto::internal::allot::{JobSelection, JobSpec};
 use allotment_types::{TaskId, Timestamp};
 
-use super::error::InvalidQueueRequest;
+use super::QueueCore;
 use super::job::JobKey;
-use super::{QueueCore, QueueRejection};
 use crate::internal::job_options;
 
 /// A run whose agent must learn its new time limit.
@@ -72,37 +69,5 @@ impl QueueCore {
                 })
             });
         runs.collect()
-    }
-
-    /// Rejects changes that one of these jobs would store and then ignore.
-    pub(super) fn check_effect(
-        &self,
-        keys: &BTreeSet<JobKey>,
-        changes: &JobSpec,
-    ) -> Result<(), QueueRejection> {
-        let attributes = changes.attributes.iter().flat_map(|list| &list.items);
-        let options =
-            Vec::from_iter(attributes.filter_map(|it| job_options::option_named(&it.name)));
-        let resizes = changes.cpus_milli.or(changes.memory_mib).is_some() || changes.gpus.is_some();
-        if options.is_empty() && !resizes {
-            return Ok(());
-        }
-        let ignored = keys.iter().find_map(|key| {
-            let (template, is_slurm) = (
-                &self.clusters.get(&key.cluster)?.template,
-                self.is_slurm(*key),
-            );
-            let mut named = options.iter();
-            let option =
-                named.find(|it| is_slurm || it.literal(job_options::of(template)).is_some());
-            let name = option.map(|option| option.name);
-            let size =
-                (resizes && self.node_request(*key).is_some()).then_some("the size of its nodes");
-            Some(InvalidQueueRequest::EditWithoutEffect {
-                job: *key,
-                subject: name.or(size)?,
-            })
-        });
-        ignored.map_or(Ok(()), |error| Err(QueueRejection::Invalid(error)))
     }
 }

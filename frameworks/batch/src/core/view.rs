@@ -12,6 +12,7 @@ use super::QueueCore;
 use super::ads::{HOST_PORT, slots};
 use super::job::{BatchJob, BatchJobState, JobCluster, JobKey, RunExit, default_cpus_milli};
 use super::record::{StoredEnd, StoredRun};
+use crate::internal::job_options;
 use crate::internal::submit::spec;
 
 impl From<JobKey> for JobId {
@@ -194,7 +195,7 @@ impl QueueCore {
     /// The view of an unfinished job, without its complete description.
     pub(super) fn view(&self, key: JobKey, job: &BatchJob, cluster: &JobCluster) -> JobView {
         let spec = job.spec(key, cluster);
-        let services = services(&spec);
+        let (services, slurm) = (services(&spec), job_options::slurm_job(&spec));
         let mut view = base_view(key, cluster, spec, self.settings.default_memory_mib);
         view.state = state_name(job).to_owned();
         view.since = job.since.as_secs_f64();
@@ -230,7 +231,7 @@ impl QueueCore {
         if let Some(run) = run {
             add_run(&mut view, &run.into(), &services);
         }
-        super::slurm::add_outputs(&mut view, cluster);
+        super::slurm::add_outputs(&mut view, cluster, slurm);
         let mut add_attribute = |name: &str, value: AdValue| {
             view.attributes.push(JobVariable {
                 name: name.to_owned(),
@@ -275,7 +276,7 @@ pub fn history_view(
     if let Some(edits) = &end.edits {
         spec = spec::overlay(&spec, edits);
     }
-    let services = services(&spec);
+    let (services, slurm) = (services(&spec), job_options::slurm_job(&spec));
     let full_spec = Box::new(spec.clone());
     let mut view = base_view(key, cluster, spec, default_memory_mib);
     view.spec = Some(full_spec);
@@ -292,7 +293,7 @@ pub fn history_view(
     if let Some(run) = &end.run {
         add_run(&mut view, run, &services);
     }
-    super::slurm::add_outputs(&mut view, cluster);
+    super::slurm::add_outputs(&mut view, cluster, slurm);
     view
 }
 

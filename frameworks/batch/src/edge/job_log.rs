@@ -57,7 +57,10 @@ impl QueueServer {
                 opened = self.open_transferred(&job, path).await?;
             }
             let opened = opened.ok_or_else(|| {
-                Status::unavailable(format!("job {key} writes to {path}, which cannot be read"))
+                Status::failed_precondition(format!(
+                    "job {key} writes to {path}, which cannot be read; check that the file exists \
+                     where the job was submitted"
+                ))
             })?;
             return Ok(self.tail(opened, followed_task));
         }

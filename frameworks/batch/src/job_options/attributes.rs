@@ -30,6 +30,7 @@ pub const SLURM_NODES: &str = "SlurmNodes";
 pub const SLURM_MAIL: &str = "SlurmMail";
 /// The working directory inside the job's image.
 pub const CONTAINER_WORKDIR: &str = "ContainerWorkdir";
+const SUBMIT_HOST: &str = "SpooledFromHost";
 
 /// The attribute of one option.
 pub(crate) struct OptionAttribute {
@@ -38,7 +39,6 @@ pub(crate) struct OptionAttribute {
     pub(crate) is_user_option: bool,
     get: fn(&JobOptions) -> Option<Value>,
     set: fn(&mut JobOptions, Value) -> Option<()>,
-    clear: fn(&mut JobOptions),
 }
 
 impl OptionAttribute {
@@ -57,10 +57,6 @@ impl OptionAttribute {
         let value = serde_json::from_str(literal).ok();
         value.and_then(|it| (self.set)(options, it)).is_some()
     }
-
-    pub(crate) fn clear(&self, options: &mut JobOptions) {
-        (self.clear)(options);
-    }
 }
 
 macro_rules! scalar {
@@ -70,7 +66,6 @@ macro_rules! scalar {
             is_user_option: $is_user_option,
             get: |options| options.$field.as_ref().map(|it| json!(it)),
             set: |options, value| put(&mut options.$field, serde_json::from_value(value).ok()),
-            clear: |options| options.$field = None,
         }
     };
 }
@@ -81,7 +76,7 @@ pub(crate) static OPTION_ATTRIBUTES: [OptionAttribute; 11] = [
     scalar!(DEPENDENCIES, dependencies, true),
     scalar!(REMOVE_IF_UNSATISFIABLE, remove_if_unsatisfiable, false),
     scalar!(CONTAINER_WORKDIR, container_workdir, true),
-    scalar!("SpooledFromHost", submit_host, false),
+    scalar!(SUBMIT_HOST, submit_host, false),
     OptionAttribute {
         name: TIME_LIMIT,
         is_user_option: true,
@@ -94,7 +89,6 @@ pub(crate) static OPTION_ATTRIBUTES: [OptionAttribute; 11] = [
             let seconds = lifted.or_else(|| serde_json::from_value(value).ok());
             put(&mut options.time_limit_seconds, seconds)
         },
-        clear: |options| options.time_limit_seconds = None,
     },
     OptionAttribute {
         name: SLURM_JOB,
@@ -104,7 +98,6 @@ pub(crate) static OPTION_ATTRIBUTES: [OptionAttribute; 11] = [
             let job = from_json_text::<SlurmJob>(&value);
             put(&mut options.slurm, job.map(SlurmSettings::from))
         },
-        clear: |options| options.slurm = None,
     },
     OptionAttribute {
         name: SLURM_NODES,
@@ -114,7 +107,6 @@ pub(crate) static OPTION_ATTRIBUTES: [OptionAttribute; 11] = [
             let request = from_json_text::<NodeRequest>(&value);
             put(&mut options.node_sizing, request.map(NodeSizing::from))
         },
-        clear: |options| options.node_sizing = None,
     },
     OptionAttribute {
         name: SLURM_MAIL,
@@ -124,7 +116,6 @@ pub(crate) static OPTION_ATTRIBUTES: [OptionAttribute; 11] = [
             let request = from_json_text::<MailRequest>(&value);
             put(&mut options.mail, request.map(JobMail::from))
         },
-        clear: |options| options.mail = None,
     },
     OptionAttribute {
         name: "ProjectSnapshot",
@@ -138,7 +129,6 @@ pub(crate) static OPTION_ATTRIBUTES: [OptionAttribute; 11] = [
             let project = value.as_str().and_then(JobProject::from_uri);
             put(&mut options.project, project.map(JobSnapshot::from))
         },
-        clear: |options| options.project = None,
     },
 ];
 
@@ -149,8 +139,14 @@ pub(crate) fn advice(name: &str) -> &'static str {
             "set `array_indices` in the template at submission, with one index for each job, such \
              as 1-3,7, and give the jobs no changes of their own"
         }
-        ARRAY_THROTTLE => "set `array_throttle` in the template or in an edit",
-        DEPENDENCIES => "set `dependencies` in the template at submission, such as afterok:12",
+        ARRAY_THROTTLE => {
+            "it applies to a whole cluster, so set `array_throttle` in the template, or in a gRPC \
+             call `EditJobs` that selects `clusters`"
+        }
+        DEPENDENCIES => {
+            "set `dependencies` in the template at submission, such as afterok:12; an entry of \
+             `policies` needs quotes around it"
+        }
         SLURM_MAIL => {
             "set `mail` in the template at submission, with recipients in `to`, and single types \
              such as BEGIN, END and FAIL"
@@ -164,6 +160,10 @@ pub(crate) fn advice(name: &str) -> &'static str {
         }
         CONTAINER_WORKDIR => "set `container_workdir` only for a job with a `container`",
         TIME_LIMIT => "set `time_limit_seconds`, with 0 for no limit",
+        SUBMIT_HOST => "omit `submit_host`, which the queue sets",
+        _ if OPTION_ATTRIBUTES.iter().all(|it| it.name != name) => {
+            "spell its name in `policies` exactly so"
+        }
         _ => "set it in the template at submission, in `options`; job_options.proto has the fields",
     }
 }

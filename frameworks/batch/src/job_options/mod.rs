@@ -54,7 +54,12 @@ pub fn time_limit(spec: &JobSpec) -> Option<u32> {
 
 /// How many jobs of its cluster may run at once.
 pub fn throttle(spec: &JobSpec) -> Option<u32> {
-    spec.max_running.or_else(|| of(spec).array_throttle)
+    lower_throttle(spec.max_running, of(spec))
+}
+
+/// The throttle of a job with this `max_running` and these options. Neither limit lifts the other.
+pub(crate) fn lower_throttle(max_running: Option<u32>, options: &JobOptions) -> Option<u32> {
+    max_running.into_iter().chain(options.array_throttle).min()
 }
 
 /// Whether it is a job of Slurm's commands.
@@ -145,8 +150,8 @@ pub(crate) fn misplaced(changes: &JobSpec, template: &JobSpec) -> Option<&'stati
 /// The first option in a submitted job's `changes` that could not take effect there.
 pub(crate) fn ineffective_change(changes: &JobSpec, template: &JobSpec) -> Option<&'static str> {
     let (own, common) = (of(changes), of(template));
-    // A throttle counts the jobs that have it, so one job cannot introduce it.
-    if own.array_throttle.is_some() && throttle(template).is_none() {
+    // A job with a higher throttle would start although its cluster is at its limit, or paused.
+    if own.array_throttle.is_some() && own.array_throttle != common.array_throttle {
         return Some(ARRAY_THROTTLE);
     }
     // Only a template makes a job one of Slurm's, and then its jobs have no changes.
@@ -154,7 +159,11 @@ pub(crate) fn ineffective_change(changes: &JobSpec, template: &JobSpec) -> Optio
         return Some(SLURM_JOB);
     }
     let has_image = changes.container.is_some() || template.container.is_some();
-    let is_own =
-        own.container_workdir.is_some() && own.container_workdir != common.container_workdir;
-    (is_own && !has_image).then_some(CONTAINER_WORKDIR)
+    (has_own_workdir(changes, template) && !has_image).then_some(CONTAINER_WORKDIR)
+}
+
+/// Whether `changes` has another `container_workdir` than the template.
+pub(crate) fn has_own_workdir(changes: &JobSpec, template: &JobSpec) -> bool {
+    let own = &of(changes).container_workdir;
+    own.is_some() && *own != of(template).container_workdir
 }

@@ -166,3 +166,30 @@ fn an_old_queue_gets_0_in_an_edit_and_false_in_a_record() {
         "false"
     );
 }
+
+#[test]
+fn the_queue_gets_the_jobs_that_our_client_has_described() {
+    for seed in 0..500 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let [template, mut job] = [(); 2].map(|()| received(&generated(&mut random)));
+        if let Some(common) = &template.options {
+            let own = job_options::of_mut(&mut job);
+            own.array_throttle = own.array_throttle.or(common.array_throttle);
+            own.dependencies = own.dependencies.take().or(common.dependencies.clone());
+            job.options.take_if(|it| **it == JobOptions::default());
+        }
+        let changes = difference(&template, job.clone());
+        let mut request = allot::SubmitJobsRequest {
+            clusters: vec![allot::ClusterSubmission {
+                template,
+                procs: vec![allot::ProcRun { count: 1, changes }],
+                ..Default::default()
+            }],
+        };
+        request.on_sending();
+        request.on_received().unwrap();
+        let cluster = &request.clusters[0];
+        let changes = cluster.procs[0].changes.clone().unwrap_or_default();
+        assert_eq!(overlay(&cluster.template, &changes), job, "seed {seed}");
+    }
+}

@@ -299,6 +299,12 @@ fn is_policy(name: &str) -> bool {
         || START_TIMES.iter().any(|(names, _)| names.contains(&name))
 }
 
+/// The attributes of the policies and of the start times.
+pub(crate) fn policy_attributes() -> impl Iterator<Item = &'static str> {
+    let start_times = START_TIMES.map(|(_, attribute)| attribute);
+    POLICIES.iter().map(|it| it.attribute).chain(start_times)
+}
+
 /// The commands for a job's start time, each with its spellings and its attribute.
 pub(super) const START_TIMES: [(&[&str], &str); 8] = [
     (&["cron_minute", "cronminute"], "CronMinute"),

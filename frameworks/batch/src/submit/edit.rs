@@ -3,7 +3,7 @@
 use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
 use allotment_proto::internal::allot::{JobSpec, JobVariable, JobVariables, StringList};
 
-use super::commands::{self, POLICIES, SubmitCommand, SubmitCommandSupport};
+use super::commands::{self, SubmitCommand, SubmitCommandSupport};
 use super::error::JobEditError;
 use super::job::RUNTIME_ATTRIBUTES;
 use super::job::policies::limits;
@@ -176,8 +176,7 @@ fn set_other(spec: &mut JobSpec, name: &str, value: &str) -> Result<bool, JobEdi
             return Ok(false);
         }
         _ => {
-            let start_times = commands::START_TIMES.map(|(_, attribute)| attribute);
-            let mut policies = POLICIES.iter().map(|it| it.attribute).chain(start_times);
+            let mut policies = commands::policy_attributes();
             let Some(policy) = policies.find(|candidate| candidate.eq_ignore_ascii_case(name))
             else {
                 return Ok(false);

@@ -1,0 +1,116 @@
+//! Rejects the edits that a job would store and then ignore, or that would break it.
+//!
+//! An edit may repeat a value that it cannot change, so a client can send back what it has listed.
+
+use std::collections::BTreeSet;
+
+use allotment_proto::internal::allot::{JobSelection, JobSpec};
+
+use super::QueueCore;
+use super::error::{InvalidQueueRequest, JobSpecError};
+use super::job::{JobCluster, JobKey};
+use crate::internal::job_options::slurm::is_valid_edit;
+use crate::internal::job_options::{self, ARRAY_THROTTLE, CONTAINER_WORKDIR, SLURM_JOB};
+
+/// The first part of `changes` that a job of Slurm's commands takes from its script or its
+/// settings instead. Its variables hold that script, so an edit of them would destroy it.
+fn replaced_by_script(changes: &JobSpec, template: &JobSpec) -> Option<&'static str> {
+    macro_rules! first_changed {
+        ($($field:ident $subject:literal)*) => {
+            $(if changes.$field.is_some() && changes.$field != template.$field {
+                return Some(concat!("the ", $subject, " of a Slurm job"));
+            })*
+        };
+    }
+    first_changed! {
+        executable "program" arguments "arguments" environment "environment"
+        input "input" output "output" error "error output"
+        transfer_input "file transfer" transfer_output "file transfer" output_remaps "file transfer"
+    }
+    None
+}
+
+fn invalid_option(name: &'static str) -> InvalidQueueRequest {
+    JobSpecError::InvalidOption { name }.into()
+}
+
+impl QueueCore {
+    /// Checks `changes` against the selection, whose unfinished jobs are `keys`.
+    pub(super) fn check_effect(
+        &self,
+        selection: &JobSelection,
+        keys: &BTreeSet<JobKey>,
+        changes: &JobSpec,
+    ) -> Result<(), InvalidQueueRequest> {
+        let whole = BTreeSet::from_iter(self.whole_clusters(selection));
+        let mut ids = whole.clone();
+        ids.extend(keys.iter().map(|key| key.cluster));
+        for (id, cluster) in (ids.into_iter()).filter_map(|id| Some((id, self.clusters.get(&id)?)))
+        {
+            if let Some(name) = job_options::misplaced(changes, &cluster.template) {
+                return Err(invalid_option(name));
+            }
+            let is_whole = whole.contains(&id)
+                || self.unmaterialized(id).is_empty()
+                    && self.jobs_of(id).all(|key| keys.contains(&key));
+            let [first, last] = [0, u32::MAX].map(|proc| JobKey { cluster: id, proc });
+            for key in keys.range(first..=last) {
+                if let Some(name) = self.invalid_option_of_job(*key, cluster, changes, is_whole) {
+                    return Err(invalid_option(name));
+                }
+                self.check_ignored(*key, cluster, changes)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// `is_whole` says that all other jobs of the cluster get these changes too.
+    fn invalid_option_of_job(
+        &self,
+        key: JobKey,
+        cluster: &JobCluster,
+        changes: &JobSpec,
+        is_whole: bool,
+    ) -> Option<&'static str> {
+        let edited = changes.options.as_ref()?;
+        let spec = self.jobs.get(&key)?.spec(key, cluster);
+        let current = job_options::of(&spec);
+        // A job with a higher throttle would start although its cluster is at its limit, or paused.
+        let throttle = edited.array_throttle;
+        if !is_whole && throttle.is_some() && throttle != current.array_throttle {
+            return Some(ARRAY_THROTTLE);
+        }
+        if let Some(edited) = &edited.slurm
+            && !(current.slurm.as_ref()).is_some_and(|it| is_valid_edit(it, edited))
+        {
+            return Some(SLURM_JOB);
+        }
+        (job_options::has_own_workdir(changes, &spec) && spec.container.is_none())
+            .then_some(CONTAINER_WORKDIR)
+    }
+
+    fn check_ignored(
+        &self,
+        key: JobKey,
+        cluster: &JobCluster,
+        changes: &JobSpec,
+    ) -> Result<(), InvalidQueueRequest> {
+        let (template, is_slurm) = (&cluster.template, self.is_slurm(key));
+        let attributes = changes.attributes.iter().flat_map(|list| &list.items);
+        let option = (attributes.filter_map(|it| job_options::option_named(&it.name)))
+            .find(|it| is_slurm || it.literal(job_options::of(template)).is_some());
+        let resizes = changes.cpus_milli.or(changes.memory_mib).is_some() || changes.gpus.is_some();
+        let subject = match option {
+            // It can be changed, but not as an attribute.
+            Some(option) if option.name == ARRAY_THROTTLE => {
+                return Err(invalid_option(option.name));
+            }
+            Some(option) => Some(option.name),
+            None if resizes && self.node_request(key).is_some() => Some("the size of its nodes"),
+            None => replaced_by_script(changes, template).filter(|_| is_slurm),
+        };
+        subject.map_or(Ok(()), |subject| {
+            Err(InvalidQueueRequest::EditWithoutEffect { job: key, subject })
+        })
+    }
+}
