@@ -9,7 +9,7 @@ use allotment_batch::internal::client::submit::{
     SubmitFileSource, expand, submit_cluster, submit_file,
 };
 use allotment_batch::internal::command_job::{self, CommandJob};
-use allotment_batch::internal::job_options::array::ArrayRequest;
+use allotment_batch::internal::job_options::array::{ArrayRequest, INDEX_VARIABLE};
 use allotment_batch::internal::job_options::dependency::Dependencies;
 use allotment_batch::internal::job_options::{self};
 use allotment_batch::internal::project::JobProject;
@@ -163,7 +163,7 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
         for text in files.chain(&mut job.command) {
             *text = text.replace("%a", PROC_PLACEHOLDER);
         }
-        (job.env).insert("ALLOT_ARRAY_INDEX".to_owned(), PROC_PLACEHOLDER.to_owned());
+        (job.env).insert(INDEX_VARIABLE.to_owned(), PROC_PLACEHOLDER.to_owned());
     }
     let describe = |job: &CommandJob| {
         let cluster =

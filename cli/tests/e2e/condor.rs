@@ -143,6 +143,21 @@ impl SeparateQueue {
 }
 
 #[test]
+fn jobs_with_policies_of_their_own_retry_with_more_memory_and_a_new_iwd_warns() {
+    let pool = CondorTestPool::start("cpus:4;mem:2048");
+    let submit =
+        "executable = /bin/true\nhold = true\nperiodic_remove = $(Process) == 99\nqueue 20\n";
+    pool.write("job.sub", submit);
+    pool.run("condor_submit job.sub").ok();
+    let retries = pool.run("condor_q -af RetryRequestMemory").ok();
+    assert_eq!(retries, "1024\n".repeat(20));
+
+    let edited = pool.run("condor_qedit 1 iwd '\"/var\"'");
+    assert!(edited.stderr.contains("absolute paths"), "{edited:?}");
+    edited.ok();
+}
+
+#[test]
 fn command_output_has_what_scripts_expect() {
     let pool = CondorTestPool::start("cpus:4;mem:2048");
     pool.write(

@@ -435,6 +435,13 @@ class JobOptions(unittest.TestCase):
             self.assertRaisesRegex(grpc.RpcError, "of a Slurm job would have no effect", self.edit, selection, changes)
         self.edit(selection, {"executable": "/bin/true", "priority": 1})
 
+        excluded = 'Machine != "a"'
+        template = {"options": {"slurm": {**settings, "tasks_per_node": [2]}}, "cpus_milli": 2000, "requirements": excluded}
+        two_tasks = {"clusters": [self.submit(template, [{"count": 1}])]}
+        for changes in [{"cpus_milli": 1000}, {"requirements": "true"}]:
+            self.assertRaisesRegex(grpc.RpcError, "fixed at submission", self.edit, two_tasks, changes)
+        self.edit(two_tasks, {"cpus_milli": 3000, "requirements": f"({excluded}) && Memory > 1"})
+
         changes = {"options": {"slurm": settings}}
         self.assertRaisesRegex(grpc.RpcError, "SlurmJob", self.submit, {}, [{"count": 1, "changes": changes}])
         self.assertRaisesRegex(grpc.RpcError, "SlurmJob", self.edit, {"clusters": [self.submit({}, [{"count": 1}])]}, changes)

@@ -202,6 +202,16 @@ fn waiting_work_keeps_its_snapshot_through_edits_a_prune_and_a_restore() {
 }
 
 #[test]
+fn the_transferred_files_of_a_project_cannot_be_edited() {
+    let project = LocalProject::start();
+    project.sh("allot job run --mem 1t -- ./go.sh waits").ok();
+    for name in ["TransferInput", "TransferOutput", "TransferOutputRemaps"] {
+        let edit = format!(r#"bash -c 'exec -a condor_qedit allot "$@"' - 1 {name} '"a=b"'"#);
+        project.says(&edit, 1, "of a project would have no effect");
+    }
+}
+
+#[test]
 fn an_agent_fetches_a_damaged_project_again() {
     let project = LocalProject::start();
     project

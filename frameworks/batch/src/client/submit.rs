@@ -56,10 +56,7 @@ async fn prepare(
         super::spool::send_rows(batch, cluster).await?;
     }
     if source.retries_with_more_memory {
-        submission
-            .clusters
-            .iter_mut()
-            .for_each(|cluster| enable_memory_retry(&mut cluster.template));
+        submission.clusters.iter_mut().for_each(enable_memory_retry);
     }
     if source.spools {
         for cluster in &mut submission.clusters {
@@ -71,7 +68,15 @@ async fn prepare(
 
 /// Lets a job without a memory request retry with more memory. Programs such as Parsl request none,
 /// because many pools let jobs exceed their request.
-pub(crate) fn enable_memory_retry(spec: &mut JobSpec) {
+pub(crate) fn enable_memory_retry(cluster: &mut ClusterSubmission) {
+    let template = &mut cluster.template;
+    if template.memory_mib.is_none() && template.requests.is_none() {
+        add_memory_retry(template);
+        job_options::replacing_changes(cluster).for_each(add_memory_retry);
+    }
+}
+
+fn add_memory_retry(spec: &mut JobSpec) {
     const RETRY: &str = "RetryRequestMemory";
     let mut policies = spec.policies.iter().flat_map(|list| &list.items);
     if spec.memory_mib.is_none()

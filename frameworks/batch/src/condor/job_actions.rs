@@ -286,6 +286,14 @@ impl JobActionRun {
             output.error_bytes(failure.as_bytes());
             return Ok(());
         }
+        // The queue has only absolute paths, so it cannot tell how they were written.
+        if self.names.iter().any(|it| it.eq_ignore_ascii_case("Iwd")) {
+            output.note(
+                "the files below the old Iwd are now read and written below the new one, also those \
+                 that were submitted with absolute paths; to keep one, set In, Out, Err, \
+                 TransferInput or TransferOutputRemaps again",
+            );
+        }
         if matches!(self.tool, Tool::Qedit | Tool::Prio) {
             return self.names.iter().try_for_each(|name| {
                 output.line(&format!(

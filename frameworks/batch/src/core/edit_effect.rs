@@ -11,23 +11,56 @@ use super::error::{InvalidQueueRequest, JobSpecError};
 use super::job::{JobCluster, JobKey};
 use crate::internal::job_options::slurm::is_valid_edit;
 use crate::internal::job_options::{self, ARRAY_THROTTLE, CONTAINER_WORKDIR, SLURM_JOB};
+use crate::internal::project;
 
-/// The first part of `changes` that a job of Slurm's commands takes from its script or its
-/// settings instead. Its variables hold that script, so an edit of them would destroy it.
-fn replaced_by_script(changes: &JobSpec, template: &JobSpec) -> Option<&'static str> {
-    macro_rules! first_changed {
-        ($($field:ident $subject:literal)*) => {
-            $(if changes.$field.is_some() && changes.$field != template.$field {
-                return Some(concat!("the ", $subject, " of a Slurm job"));
-            })*
-        };
+/// Whether `changes` has another value than `template` for one of these fields.
+macro_rules! differs {
+    ($changes:expr, $template:expr, $($field:ident)*) => {
+        $($changes.$field.is_some() && $changes.$field != $template.$field)||*
+    };
+}
+
+/// The part of `changes` that the jobs with this template take from elsewhere.
+fn ignored_part(changes: &JobSpec, template: &JobSpec) -> Option<&'static str> {
+    let is_slurm = job_options::is_slurm(template);
+    // Such a job runs the script among its variables, so an edit of them would even destroy it.
+    if is_slurm && differs!(changes, template, executable arguments environment) {
+        return Some("the program, arguments or environment of a Slurm job");
     }
-    first_changed! {
-        executable "program" arguments "arguments" environment "environment"
-        input "input" output "output" error "error output"
-        transfer_input "file transfer" transfer_output "file transfer" output_remaps "file transfer"
+    let transfers = differs!(changes, template, transfer_input transfer_output output_remaps);
+    if is_slurm && (transfers || differs!(changes, template, input output error)) {
+        return Some("the files of a Slurm job");
     }
-    None
+    if transfers && project::is_in(template) {
+        return Some("the transferred files of a project");
+    }
+    let mut nodes = template.parallel.iter().flat_map(|it| &it.nodes);
+    let keeps_own = |own: &JobSpec| {
+        changes.cpus_milli.is_some() && differs!(own, changes, cpus_milli)
+            || changes.memory_mib.is_some() && differs!(own, changes, memory_mib)
+            || changes.disk_kib.is_some() && differs!(own, changes, disk_kib)
+            || changes.gpus.is_some() && differs!(own, changes, gpus)
+    };
+    (nodes.any(|it| it.changes.as_ref().is_some_and(keeps_own)))
+        .then_some("a request that differs between its nodes")
+}
+
+/// Whether `changes` would drop the nodes that a Slurm job has asked for, or the cores of its tasks.
+fn contradicts_slurm(changes: &JobSpec, template: &JobSpec) -> bool {
+    let Some(settings) = &job_options::of(template).slurm else {
+        return false;
+    };
+    // The requirements hold its partition, `--nodelist`, `--exclude` and `--constraint`.
+    let requirements = changes
+        .requirements
+        .as_ref()
+        .zip(template.requirements.as_ref());
+    let tasks = settings.tasks_per_node.first().copied().unwrap_or(1);
+    let needed = u64::from(tasks) * u64::from(settings.cpus_per_task.unwrap_or(1));
+    // With `--overcommit`, it was submitted with fewer.
+    let needed_milli = needed.saturating_mul(1000).min(template.cpus_milli());
+    requirements.is_some_and(|(new, old)| !new.contains(old.as_str()))
+        || changes.cpus_milli.is_some_and(|it| it < needed_milli)
 }
 
 fn invalid_option(name: &'static str) -> InvalidQueueRequest {
@@ -49,6 +82,9 @@ impl QueueCore {
         {
             if let Some(name) = job_options::misplaced(changes, &cluster.template) {
                 return Err(invalid_option(name));
+            }
+            if contradicts_slurm(changes, &cluster.template) {
+                return Err(InvalidQueueRequest::NotEditable);
             }
             let is_whole = whole.contains(&id)
                 || self.unmaterialized(id).is_empty()
@@ -107,7 +143,7 @@ impl QueueCore {
             }
             Some(option) => Some(option.name),
             None if resizes && self.node_request(key).is_some() => Some("the size of its nodes"),
-            None => replaced_by_script(changes, template).filter(|_| is_slurm),
+            None => ignored_part(changes, template),
         };
         subject.map_or(Ok(()), |subject| {
             Err(InvalidQueueRequest::EditWithoutEffect { job: key, subject })

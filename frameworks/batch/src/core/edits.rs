@@ -9,7 +9,7 @@ use super::job::{BatchJobState, JobKey};
 use super::plugins::scheme;
 use super::submit::{check_length, check_spec};
 use super::{QueueCore, QueueRejection, QueueReply, QueueTicket};
-use crate::internal::job_options;
+use crate::internal::job_options::{self, array::INDEX_VARIABLE};
 use crate::internal::submit::{edit, spec};
 
 /// The most bytes of edits that one job accumulates.
@@ -70,6 +70,14 @@ pub(crate) fn apply_changes(current: &JobSpec, changes: &JobSpec) -> JobSpec {
     changes.log.iter_mut().for_each(resolve);
     if current.transfer_executable != Some(false) {
         changes.executable.iter_mut().for_each(resolve);
+    }
+    // Without their index, the jobs of an array would overwrite each other's results.
+    if let Some(variables) = &mut changes.environment {
+        let is_index = |variable: &&JobVariable| variable.name == INDEX_VARIABLE;
+        if !variables.items.iter().any(|it| is_index(&it)) {
+            let mut earlier = current.environment.iter().flat_map(|list| &list.items);
+            variables.items.extend(earlier.find(is_index).cloned());
+        }
     }
     // An expression would replace the new amount before the next run.
     let amounts = [

@@ -164,8 +164,8 @@ impl JobDiagnosis {
             let max = Fixed::from_thousandths(*max);
             lines.push(match crate::internal::core::limits::is_of_cluster(name) {
                 true if max == Fixed::default() => {
-                    "its cluster is paused; the gRPC call `EditJobs` resumes it with an \
-                     `array_throttle` or `max_running` above 0"
+                    "its cluster is paused; the gRPC call `EditJobs` resumes it by raising whichever \
+                     of `array_throttle` and `max_running` is 0"
                         .to_owned()
                 }
                 true => format!(

@@ -7,6 +7,8 @@ use allotment_proto::internal::allot::{ClusterSubmission, ProcRun};
 
 /// The most jobs of an array.
 pub const ARRAY_LEN_MAX: u32 = 1_000_000;
+/// The variable that has the index of a job of `allot job run --array`.
+pub const INDEX_VARIABLE: &str = "ALLOT_ARRAY_INDEX";
 /// The highest index.
 pub const INDEX_MAX: u32 = 1_000_000_000;
 

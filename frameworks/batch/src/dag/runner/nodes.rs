@@ -245,7 +245,7 @@ fn node_submission(
                 template.accounting_group =
                     own_job.and_then(|job| job.spec.as_ref()?.accounting_group.clone());
             }
-            enable_memory_retry(template);
+            enable_memory_retry(&mut cluster);
             Ok(cluster)
         }
         (Some(_), true) => {

@@ -63,6 +63,41 @@ fn the_next_run_gets_the_new_arguments_variables_and_files() {
 }
 
 #[test]
+fn a_job_of_an_array_keeps_its_index_among_new_variables() {
+    let mut queue = ClusterQueue::start();
+    submitted(
+        &mut queue,
+        "environment = ALLOT_ARRAY_INDEX=$(Process)\nqueue 2",
+    );
+    edit(&mut queue, &[("Environment", "\"A=1\"")]);
+    let tasks = queue.offer("cpus:2; mem:256");
+    let variables = tasks
+        .iter()
+        .map(|it| (&*it.env["ALLOT_ARRAY_INDEX"], &*it.env["A"]));
+    assert_eq!(Vec::from_iter(variables), [("0", "1"), ("1", "1")]);
+}
+
+#[test]
+fn a_request_that_differs_between_nodes_cannot_be_edited() {
+    for name in ["RequestCpus", "RequestMemory", "RequestDisk", "RequestGPUs"] {
+        for (second, is_rejected) in [(1, false), (2, true)] {
+            let mut queue = TestQueue::new();
+            let nodes = format!("{name} = 1\nqueue\n{name} = {second}\nqueue");
+            submitted(
+                &mut queue,
+                &format!("universe = parallel\nmachine_count = 1\n{nodes}"),
+            );
+            let reply = edit(&mut queue, &[(name, "3")]);
+            assert_eq!(
+                matches!(reply, QueueReply::Refused(_)),
+                is_rejected,
+                "{name}: {reply:?}"
+            );
+        }
+    }
+}
+
+#[test]
 fn an_edited_periodic_policy_applies_after_a_restart() {
     let (mut queue, directory) = (TestQueue::new(), tempfile::tempdir().unwrap());
     submitted(&mut queue, "hold = true\nqueue");
