@@ -304,9 +304,9 @@ class JobOptions(unittest.TestCase):
         channel = self.enterContext(connect(SERVERS["batch"]))
         self.queue = importlib.import_module("allot.v1.batch_pb2_grpc").BatchStub(channel)
 
-    def submit(self, template, procs):
+    def submit(self, template, procs, reserved=None):
         template = {"executable": "/bin/true", "initial_dir": "/", "hold": True, **template}
-        cluster = {"owner": "ann", "batch_name": "", "template": template, "procs": procs}
+        cluster = {"owner": "ann", "batch_name": "", "template": template, "procs": procs, "cluster": reserved}
         return self.queue.SubmitJobs(self.batch.SubmitJobsRequest(clusters=[cluster]), timeout=TIMEOUT).clusters[0].cluster
 
     def edit(self, selection, changes):
@@ -392,6 +392,32 @@ class JobOptions(unittest.TestCase):
         with tempfile.TemporaryDirectory() as home:
             why = subprocess.check_output(command, env={"ALLOT_MASTER": SERVERS["master"], "HOME": home}, text=True)
         self.assertIn(f"job {cluster}.0", why)
+
+    def test_a_pipeline_runs_each_job_once_and_into_its_own_file(self):
+        directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        directory.chmod(0o777)
+        script = {"executable": "/bin/sh", "transfer_executable": False, "initial_dir": str(directory), "numbered": True}
+
+        def wait(selection):
+            first, *rest = self.queue.WaitJobs(self.batch.WaitJobsRequest(selection=selection), timeout=TIMEOUT)
+            return first.total, first.failed_before + sum(not job.success for it in rest for job in it.ended)
+
+        reserved = self.queue.ReserveClusters(self.batch.ReserveClustersRequest(count=1), timeout=TIMEOUT).first
+        self.submit(script, [{"count": 2}], reserved)
+        options = {"dependencies": f"aftercorr:{reserved}", "remove_if_unsatisfiable": True}
+        second = self.submit({**script, "options": options}, [{"count": 2}])
+        for cluster in [second, reserved]:
+            arguments = {"items": ["-c", "echo #pRoCiD#; [ #pRoCiD# = 1 ]"]}
+            self.edit({"clusters": [cluster]}, {"arguments": arguments, "output": f"{cluster}.#pRoCiD#"})
+            self.queue.ReleaseJobs(self.batch.JobActionRequest(selection={"clusters": [cluster]}), timeout=TIMEOUT)
+        self.assertEqual(wait({"clusters": [reserved, second]}), (4, 2))
+        outputs = {it.name: it.read_text() for it in directory.iterdir()}
+        self.assertEqual(outputs, {f"{reserved}.0": "0\n", f"{reserved}.1": "1\n", f"{second}.1": "1\n"})
+
+        failed = {"cluster": reserved, "proc": 0}
+        self.assertEqual(wait({"clusters": [reserved], "jobs": [failed]}), (2, 1))
+        self.assertEqual(wait({"jobs": [failed, failed]}), (1, 1))
+        self.assertRaisesRegex(grpc.RpcError, "ALREADY_EXISTS", self.submit, script, [{"count": 2}], reserved)
 
     def test_a_misspelt_policy_is_rejected(self):
         selection = {"clusters": [self.submit({}, [{"count": 1}])]}

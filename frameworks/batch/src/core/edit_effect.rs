@@ -31,18 +31,7 @@ fn ignored_part(changes: &JobSpec, template: &JobSpec) -> Option<&'static str> {
     if is_slurm && (transfers || differs!(changes, template, input output error)) {
         return Some("the files of a Slurm job");
     }
-    if transfers && project::is_in(template) {
-        return Some("the transferred files of a project");
-    }
-    let mut nodes = template.parallel.iter().flat_map(|it| &it.nodes);
-    let keeps_own = |own: &JobSpec| {
-        changes.cpus_milli.is_some() && differs!(own, changes, cpus_milli)
-            || changes.memory_mib.is_some() && differs!(own, changes, memory_mib)
-            || changes.disk_kib.is_some() && differs!(own, changes, disk_kib)
-            || changes.gpus.is_some() && differs!(own, changes, gpus)
-    };
-    (nodes.any(|it| it.changes.as_ref().is_some_and(keeps_own)))
-        .then_some("a request that differs between its nodes")
+    (transfers && project::is_in(template)).then_some("the transferred files of a project")
 }
 
 /// Whether `changes` would drop the nodes that a Slurm job has asked for, or the cores of its tasks.
@@ -55,10 +44,13 @@ fn contradicts_slurm(changes: &JobSpec, template: &JobSpec) -> bool {
         .requirements
         .as_ref()
         .zip(template.requirements.as_ref());
-    let tasks = settings.tasks_per_node.first().copied().unwrap_or(1);
+    let tasks = settings.tasks_per_node.iter().copied().max().unwrap_or(1);
     let needed = u64::from(tasks) * u64::from(settings.cpus_per_task.unwrap_or(1));
     // With `--overcommit`, it was submitted with fewer.
-    let needed_milli = needed.saturating_mul(1000).min(template.cpus_milli());
+    let nodes = template.parallel.iter().flat_map(|it| &it.nodes);
+    let submitted = (nodes.filter_map(|it| it.changes.as_ref()?.cpus_milli))
+        .fold(template.cpus_milli(), u64::max);
+    let needed_milli = needed.saturating_mul(1000).min(submitted);
     requirements.is_some_and(|(new, old)| !new.contains(old.as_str()))
         || changes.cpus_milli.is_some_and(|it| it < needed_milli)
 }

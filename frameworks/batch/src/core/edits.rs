@@ -79,6 +79,14 @@ pub(crate) fn apply_changes(current: &JobSpec, changes: &JobSpec) -> JobSpec {
             variables.items.extend(earlier.find(is_index).cloned());
         }
     }
+    // The new amounts are those of all nodes.
+    let nodes = current.parallel.iter_mut().flat_map(|it| &mut it.nodes);
+    for own in nodes.filter_map(|it| it.changes.as_mut()) {
+        own.cpus_milli = changes.cpus_milli.or(own.cpus_milli);
+        own.memory_mib = changes.memory_mib.or(own.memory_mib);
+        own.disk_kib = changes.disk_kib.or(own.disk_kib);
+        own.gpus = changes.gpus.or(own.gpus);
+    }
     // An expression would replace the new amount before the next run.
     let amounts = [
         ("RequestCpus", changes.cpus_milli),
@@ -206,7 +214,11 @@ impl QueueCore {
             return false;
         };
         let current = job.spec(key, cluster);
-        let edited = apply_changes(&current, changes);
+        let mut edited = apply_changes(&current, changes);
+        // The jobs would otherwise all write to the file with the placeholder in its name.
+        if cluster.template.numbered() || cluster.changes(key.proc).is_some_and(JobSpec::numbered) {
+            spec::substitute_number(&mut edited, spec::PROC_PLACEHOLDER, key.proc);
+        }
         if edited == current {
             return false;
         }

@@ -40,7 +40,10 @@ impl QueueServer {
 
 /// Returns the awaited clusters. The core rejects options that cannot be parsed.
 fn resolve(reader: &HistoryReader, cluster: &mut ClusterSubmission) -> Result<Vec<u32>, Status> {
-    let own = job_options::array_indices(&cluster.template);
+    // Without indices, the jobs of a cluster count from 0.
+    let n_jobs: u64 = cluster.procs.iter().map(|it| u64::from(it.count)).sum();
+    let numbered = || (n_jobs > 1).then(|| format!("0-{}", n_jobs - 1).parse().ok())?;
+    let own = job_options::array_indices(&cluster.template).or_else(numbered);
     let Some(mut all) = job_options::dependencies(&cluster.template) else {
         return Ok(Vec::new());
     };

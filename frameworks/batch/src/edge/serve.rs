@@ -35,6 +35,7 @@ use crate::internal::protocol::{self, DEFERRED_HEADER, Relocation};
 use crate::internal::store::{HistoryJob, HistoryReader, QueueStoreError};
 use crate::local_files::LocalFiles;
 use crate::old_form::ListingForm;
+use crate::summary::JobReference;
 use crate::wire::batch_server::Batch;
 
 /// The maximum number of jobs in one response.
@@ -249,8 +250,15 @@ impl QueueServer {
         let remote = remote.and_then(|location| location.machine.clone().map(Arc::new));
         let is_spooled = (request.clusters.iter()).any(|it| is_spooled_automatically(&it.template));
         let (request, failures) = self.resolve_dependencies(request).await?;
+        // A submission is atomic, so its first cluster stands for all.
+        let first = (request.clusters.first()).and_then(|it| Some((it.cluster?, it.owner.clone())));
         let request = QueueRequest::SubmitFrom(request, locations, failures);
-        match self.send_request(request).await? {
+        let reply = self.send_request(request).await;
+        if let Some((id, owner)) = first.filter(|_| reply.as_ref().is_err_and(protocol::is_expired))
+        {
+            self.reject_if_finished(id, &owner).await?;
+        }
+        match reply? {
             QueueReply::Submitted(clusters) => {
                 self.space.submitted().extend(spools);
                 let submitted = JobSelection {
@@ -271,6 +279,17 @@ impl QueueServer {
                 Ok(response)
             }
             _ => Err(Status::internal("unexpected response from the queue")),
+        }
+    }
+
+    /// The core forgets a finished cluster, and would advise its owner to submit it a second time.
+    async fn reject_if_finished(&self, id: u32, owner: &str) -> Result<(), Status> {
+        let find = move |reader: &HistoryReader| reader.resolve(JobReference { id, index: None });
+        match self.read_history(find).await? {
+            Some(found) if found.id == id && *found.cluster.owner == *owner => {
+                Err(rejection_status(&QueueRejection::Exists(id)))
+            }
+            _ => Ok(()),
         }
     }
 

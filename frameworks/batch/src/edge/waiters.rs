@@ -45,6 +45,8 @@ impl WaitSelectionCounts {
         if selection.all == Some(true) {
             clusters.extend(core.clusters().iter().map(|view| view.cluster));
         }
+        let mut jobs = BTreeSet::from_iter(selection.jobs.iter().map(JobKey::from));
+        jobs.retain(|key| !clusters.contains(&key.cluster));
         for cluster in clusters {
             match core.progress(cluster) {
                 Some((total, ended, failed)) => {
@@ -58,8 +60,7 @@ impl WaitSelectionCounts {
                 None => counts.clusters.push(cluster),
             }
         }
-        for id in &selection.jobs {
-            let key = JobKey::from(id);
+        for key in jobs {
             if core.job(key).is_none() && !core.unmaterialized(key.cluster).contains(&key.proc) {
                 counts.jobs.push(key);
             } else if remaining.insert(key) {

@@ -184,7 +184,7 @@ pub fn of_node(mut spec: JobSpec, node: u32) -> JobSpec {
     spec
 }
 
-fn substitute_number(spec: &mut JobSpec, mark: &str, number: u32) {
+pub(crate) fn substitute_number(spec: &mut JobSpec, mark: &str, number: u32) {
     let lists = [
         &mut spec.arguments,
         &mut spec.transfer_input,

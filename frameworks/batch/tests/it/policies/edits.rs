@@ -5,6 +5,7 @@ use std::time::Duration;
 use allotment_batch::internal::core::usage::RunUsageSample;
 use allotment_batch::internal::core::{JobAction, QueueInput, QueueReply};
 use allotment_proto::internal::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
+use allotment_types::ResourceName;
 
 use super::submitted;
 use crate::common::{ClusterQueue, QueueDriver, TestQueue, key, settings};
@@ -78,22 +79,23 @@ fn a_job_of_an_array_keeps_its_index_among_new_variables() {
 }
 
 #[test]
-fn a_request_that_differs_between_nodes_cannot_be_edited() {
-    for name in ["RequestCpus", "RequestMemory", "RequestDisk", "RequestGPUs"] {
-        for (second, is_rejected) in [(1, false), (2, true)] {
-            let mut queue = TestQueue::new();
-            let nodes = format!("{name} = 1\nqueue\n{name} = {second}\nqueue");
-            submitted(
-                &mut queue,
-                &format!("universe = parallel\nmachine_count = 1\n{nodes}"),
-            );
-            let reply = edit(&mut queue, &[(name, "3")]);
-            assert_eq!(
-                matches!(reply, QueueReply::Refused(_)),
-                is_rejected,
-                "{name}: {reply:?}"
-            );
-        }
+fn a_new_request_applies_to_each_node() {
+    for (name, resource) in [
+        ("RequestCpus", ResourceName::CPUS),
+        ("RequestMemory", ResourceName::MEM),
+    ] {
+        let mut queue = ClusterQueue::start();
+        let nodes = format!("{name} = 1\nqueue\n{name} = 2\nqueue");
+        submitted(
+            &mut queue,
+            &format!("universe = parallel\nmachine_count = 1\n{nodes}"),
+        );
+        edit(&mut queue, &[(name, "3")]);
+        let tasks = queue.offer("cpus:8; mem:1024");
+        let amounts = tasks
+            .iter()
+            .map(|it| it.resources.scalar(&resource).whole());
+        assert_eq!(Vec::from_iter(amounts), [3, 3], "{name}");
     }
 }
 
