@@ -158,6 +158,29 @@ fn jobs_with_policies_of_their_own_retry_with_more_memory_and_a_new_iwd_warns() 
 }
 
 #[test]
+fn the_jobs_of_an_edited_array_keep_their_own_indices() {
+    let pool = CondorTestPool::start("cpus:4;mem:2048");
+    pool.write("gate.sub", "executable = /bin/true\nhold = true\nqueue\n");
+    pool.run("condor_submit gate.sub").ok();
+    let program = env!("CARGO_BIN_EXE_allot");
+    let array = "--array 2-4 --dependency afterok:1 --workdir . --stdout old.%a -- /bin/sh";
+    pool.run(&format!("{program} job run {array}")).ok();
+    pool.write("show.sh", "echo $1 $ALLOT_ARRAY_INDEX $A\n");
+    let environment = r#"Environment '"A=%a ALLOT_ARRAY_INDEX=2"'"#;
+    let edit = format!(r#"Out '"new.%a"' Args '"show.sh %a"' {environment} ArrayThrottle 0"#);
+    pool.run(&format!("condor_qedit 2 {edit} && condor_release 1"))
+        .ok();
+    let advice = "condor_qedit 2 ArrayThrottle 4";
+    pool.until(
+        &format!("{program} why 2 | grep -o '{advice}'"),
+        &format!("{advice}\n"),
+    );
+    pool.run(&format!("{advice} && {program} job wait 2")).ok();
+    let outputs = pool.run("cat new.2 new.3 new.4").ok();
+    assert_eq!(outputs, "2 2 %a\n3 3 %a\n4 4 %a\n");
+}
+
+#[test]
 fn command_output_has_what_scripts_expect() {
     let pool = CondorTestPool::start("cpus:4;mem:2048");
     pool.write(

@@ -200,6 +200,14 @@ class GeneratedClient(unittest.TestCase):
         self.assertEqual(limits_of(own), {(0, 70)})
         self.assertEqual(limits_of(submit("0", 1, {"hold": True, "reset": [54]}, time_limit_seconds=80)), {(0, 0)})
 
+        late = {"executable": "/bin/true", "initial_dir": "/", "hold": True, "max_running": 1}
+        late = {"owner": "ann", "batch_name": "", "template": late, "procs": [{"count": 3}]}
+        late = queue.SubmitJobs(batch.SubmitJobsRequest(clusters=[late]), timeout=TIMEOUT).clusters[0].cluster
+        changes = {"options": {"time_limit_seconds": 90}}
+        queue.EditJobs(batch.EditJobsRequest(selection={"clusters": [late]}, changes=changes), timeout=TIMEOUT)
+        self.assertEqual(limits_of(late), {(1, 90)})
+        self.assertRaisesRegex(grpc.RpcError, "fixed at submission", edit, {"output": "/\ufdd00\ufdd1"})
+
         # The throttle and the dependencies also apply to a job with options of its own.
         after = f"afterany:{blocker}.0"
         for changes in [
@@ -362,7 +370,7 @@ class JobOptions(unittest.TestCase):
         self.assertRaisesRegex(grpc.RpcError, "whole cluster", self.edit, {"jobs": [first]}, higher)
         self.assertEqual([it.options.array_throttle for it in self.specs(cluster)], [0, 0])
         why = self.queue.WhyJob(self.batch.ShowJobRequest(job=first), timeout=TIMEOUT)
-        self.assertIn("`EditJobs` resumes it", str(why))
+        self.assertIn("its cluster is paused", str(why))
         entry = {"items": [{"name": "ArrayThrottle", "value": "2"}]}
         for changes in [{"policies": entry}, {"attributes": entry}]:
             self.assertRaisesRegex(grpc.RpcError, "whole cluster", self.edit, {"jobs": [first]}, changes)

@@ -129,7 +129,7 @@ impl QueueCore {
             .find(|it| is_slurm || it.literal(job_options::of(template)).is_some());
         let resizes = changes.cpus_milli.or(changes.memory_mib).is_some() || changes.gpus.is_some();
         let subject = match option {
-            // It can be changed, but not as an attribute.
+            // A valid number for an array has already become the option.
             Some(option) if option.name == ARRAY_THROTTLE => {
                 return Err(invalid_option(option.name));
             }

@@ -1,16 +1,21 @@
 //! Changes to the description of submitted jobs. They apply from the next run on.
 
+use std::collections::BTreeSet;
+
 use allotment_proto::internal::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
 use prost::Message as _;
 
 use super::error::InvalidQueueRequest;
 use super::event_log::JobLogEvent;
-use super::job::{BatchJobState, JobKey};
+use super::job::{BatchJobState, JobCluster, JobKey};
 use super::plugins::scheme;
 use super::submit::{check_length, check_spec};
 use super::{QueueCore, QueueRejection, QueueReply, QueueTicket};
-use crate::internal::job_options::{self, array::INDEX_VARIABLE};
-use crate::internal::submit::{edit, spec};
+use crate::internal::job_options::array::INDEX_VARIABLE;
+use crate::internal::job_options::{self, ARRAY_THROTTLE};
+use crate::internal::submit::edit;
+use crate::internal::submit::spec::{self, PROC_PLACEHOLDER};
+use crate::internal::table::count_marks;
 
 /// The most bytes of edits that one job accumulates.
 const EDITS_MAX: usize = 1024 * 1024;
@@ -71,14 +76,6 @@ pub(crate) fn apply_changes(current: &JobSpec, changes: &JobSpec) -> JobSpec {
     if current.transfer_executable != Some(false) {
         changes.executable.iter_mut().for_each(resolve);
     }
-    // Without their index, the jobs of an array would overwrite each other's results.
-    if let Some(variables) = &mut changes.environment {
-        let is_index = |variable: &&JobVariable| variable.name == INDEX_VARIABLE;
-        if !variables.items.iter().any(|it| is_index(&it)) {
-            let mut earlier = current.environment.iter().flat_map(|list| &list.items);
-            variables.items.extend(earlier.find(is_index).cloned());
-        }
-    }
     // The new amounts are those of all nodes.
     let nodes = current.parallel.iter_mut().flat_map(|it| &mut it.nodes);
     for own in nodes.filter_map(|it| it.changes.as_mut()) {
@@ -102,6 +99,31 @@ pub(crate) fn apply_changes(current: &JobSpec, changes: &JobSpec) -> JobSpec {
         requests.items.retain(|request| !is_set(&request.name));
     }
     merge_changes(&current, &changes)
+}
+
+/// The description of job `proc` after an edit that may also apply to the other jobs of its cluster.
+/// Each keeps its own number, or they would overwrite each other's results.
+pub(super) fn edited_job(
+    cluster: &JobCluster,
+    proc: u32,
+    current: &JobSpec,
+    changes: &JobSpec,
+) -> JobSpec {
+    let mut changes = changes.clone();
+    let mut variables = cluster.template.environment.iter().flat_map(|it| &it.items);
+    let index = variables.find(|it| it.name == INDEX_VARIABLE && it.value == PROC_PLACEHOLDER);
+    if let Some(index) = index {
+        // `allot job run --array` replaces this in the command and in file names, but in no variable.
+        let mut environment = changes.environment.take();
+        spec::substitute_number(&mut changes, "%a", proc);
+        if let Some(list) = &mut environment {
+            list.items.retain(|it| it.name != INDEX_VARIABLE);
+            list.items.push(index.clone());
+        }
+        changes.environment = environment;
+    }
+    spec::substitute_number(&mut changes, PROC_PLACEHOLDER, proc);
+    apply_changes(current, &changes)
 }
 
 /// Validates changes, and converts attributes such as `Args` to the corresponding fields.
@@ -137,7 +159,10 @@ pub(super) fn validate_changes(changes: JobSpec) -> Result<JobSpec, InvalidQueue
         max_idle: None,
         ..changes.clone()
     };
-    if uneditable != JobSpec::default() || changes == JobSpec::default() {
+    if uneditable != JobSpec::default()
+        || changes == JobSpec::default()
+        || count_marks(&changes) > 0
+    {
         return Err(InvalidQueueRequest::NotEditable);
     }
     let base = JobSpec {
@@ -166,8 +191,9 @@ impl QueueCore {
         selection: &JobSelection,
         changes: JobSpec,
     ) -> Result<QueueReply, QueueRejection> {
-        let changes = validate_changes(changes).map_err(QueueRejection::Invalid)?;
+        let mut changes = validate_changes(changes).map_err(QueueRejection::Invalid)?;
         let keys = self.select(selection)?;
+        self.resolve_throttle(&keys, &mut changes);
         self.check_effect(selection, &keys, &changes)
             .map_err(QueueRejection::Invalid)?;
         self.check_edited_run_time(&keys, &changes)
@@ -208,17 +234,36 @@ impl QueueCore {
         Ok(QueueReply::Acted { changed, unchanged })
     }
 
+    /// The attribute `ArrayThrottle` is the option if a selected cluster is an array or has a throttle.
+    /// For other jobs it is a custom attribute.
+    fn resolve_throttle(&self, keys: &BTreeSet<JobKey>, changes: &mut JobSpec) {
+        let Some(attributes) = &mut changes.attributes else {
+            return;
+        };
+        let is_throttle = |it: &JobVariable| it.name.eq_ignore_ascii_case(ARRAY_THROTTLE);
+        let last = attributes.items.iter().rfind(|it| is_throttle(it));
+        let Some(throttle) = last.and_then(|it| it.value.trim().parse().ok()) else {
+            return;
+        };
+        let mut clusters = keys
+            .iter()
+            .filter_map(|key| self.clusters.get(&key.cluster));
+        if clusters
+            .any(|it| it.array.is_some() || job_options::of(&it.template).array_throttle.is_some())
+        {
+            attributes.items.retain(|it| !is_throttle(it));
+            changes.attributes.take_if(|it| it.items.is_empty());
+            job_options::of_mut(changes).array_throttle = Some(throttle);
+        }
+    }
+
     pub(super) fn edit(&mut self, key: JobKey, changes: &JobSpec) -> bool {
         let (Some(cluster), Some(job)) = (self.clusters.get(&key.cluster), self.jobs.get(&key))
         else {
             return false;
         };
         let current = job.spec(key, cluster);
-        let mut edited = apply_changes(&current, changes);
-        // The jobs would otherwise all write to the file with the placeholder in its name.
-        if cluster.template.numbered() || cluster.changes(key.proc).is_some_and(JobSpec::numbered) {
-            spec::substitute_number(&mut edited, spec::PROC_PLACEHOLDER, key.proc);
-        }
+        let edited = edited_job(cluster, key.proc, &current, changes);
         if edited == current {
             return false;
         }

@@ -233,6 +233,15 @@ impl QueueCore {
         true
     }
 
+    /// The edits that job `proc` gets when it is materialized.
+    pub(super) fn pending_edits(&self, id: u32, proc: u32) -> Option<JobSpec> {
+        let changes = self.factories.by_cluster.get(&id)?.stored.edits.as_ref()?;
+        let cluster = self.clusters.get(&id)?;
+        let submitted = cluster.spec(proc);
+        let edited = edits::edited_job(cluster, proc, &submitted, changes);
+        crate::internal::submit::spec::difference(&submitted, edited)
+    }
+
     /// Logs the end of a cluster that has a factory, and removes the factory.
     pub(super) fn end_factory(&mut self, now: Timestamp, id: u32) {
         let is_complete = self.unmaterialized(id).is_empty();

@@ -266,14 +266,20 @@ impl QueueCore {
             }
             let is_selected = |proc: &u32| procs.is_none_or(|procs| procs.contains(proc));
             let indices: Vec<u32> = self.unmaterialized(id).filter(is_selected).collect();
-            if let Some(proc) = indices.first() {
-                let default_mib = self.settings.default_memory_mib;
-                let (size, priority) = cluster.size_and_priority(*proc, None, default_mib);
-                summaries.plain.rows.push(JobRow {
-                    indices,
-                    cause: WaitCause::Throttle.into(),
-                    ..sized_row(&cluster.template, None, size, priority)
-                });
+            if let Some(&proc) = indices.first() {
+                let (edits, default_mib) = (
+                    self.pending_edits(id, proc),
+                    self.settings.default_memory_mib,
+                );
+                let (size, priority) = cluster.size_and_priority(proc, edits.as_ref(), default_mib);
+                summaries
+                    .of(cluster, proc, edits.as_ref())
+                    .rows
+                    .push(JobRow {
+                        indices,
+                        cause: WaitCause::Throttle.into(),
+                        ..sized_row(&cluster.template, edits.as_ref(), size, priority)
+                    });
             }
             page.extend(summaries.finish());
         }

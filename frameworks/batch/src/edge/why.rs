@@ -164,9 +164,11 @@ impl JobDiagnosis {
             let max = Fixed::from_thousandths(*max);
             lines.push(match crate::internal::core::limits::is_of_cluster(name) {
                 true if max == Fixed::default() => {
-                    "its cluster is paused; the gRPC call `EditJobs` resumes it by raising whichever \
-                     of `array_throttle` and `max_running` is 0"
-                        .to_owned()
+                    format!(
+                        "its cluster is paused, because its ArrayThrottle or JobMaterializeLimit is \
+                         0; raise that one, as in `condor_qedit {} ArrayThrottle 4`",
+                        job.cluster
+                    )
                 }
                 true => format!(
                     "its array limit or max_materialize lets {max} jobs of its cluster run at a time"

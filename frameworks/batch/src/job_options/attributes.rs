@@ -141,8 +141,8 @@ pub(crate) fn advice(name: &str) -> &'static str {
              `array_throttle` to limit them"
         }
         ARRAY_THROTTLE => {
-            "it applies to a whole cluster, so set `array_throttle` in the template, or in a gRPC \
-             call `EditJobs` that selects `clusters`"
+            "it applies to a whole cluster, so set `array_throttle` in the template, or edit all \
+             jobs of an array, as in `condor_qedit 12 ArrayThrottle 4`"
         }
         DEPENDENCIES => {
             "set `dependencies` in the template at submission, such as afterok:12; an entry of \

@@ -64,21 +64,6 @@ fn the_next_run_gets_the_new_arguments_variables_and_files() {
 }
 
 #[test]
-fn a_job_of_an_array_keeps_its_index_among_new_variables() {
-    let mut queue = ClusterQueue::start();
-    submitted(
-        &mut queue,
-        "environment = ALLOT_ARRAY_INDEX=$(Process)\nqueue 2",
-    );
-    edit(&mut queue, &[("Environment", "\"A=1\"")]);
-    let tasks = queue.offer("cpus:2; mem:256");
-    let variables = tasks
-        .iter()
-        .map(|it| (&*it.env["ALLOT_ARRAY_INDEX"], &*it.env["A"]));
-    assert_eq!(Vec::from_iter(variables), [("0", "1"), ("1", "1")]);
-}
-
-#[test]
 fn a_new_request_applies_to_each_node() {
     for (name, resource) in [
         ("RequestCpus", ResourceName::CPUS),
