@@ -175,7 +175,10 @@ fn the_queue_gets_the_jobs_that_our_client_has_described() {
         if let Some(common) = &template.options {
             let own = job_options::of_mut(&mut job);
             own.array_throttle = own.array_throttle.or(common.array_throttle);
-            own.dependencies = own.dependencies.take().or(common.dependencies.clone());
+            own.dependencies = own
+                .dependencies
+                .take()
+                .or_else(|| common.dependencies.clone());
             job.options.take_if(|it| **it == JobOptions::default());
         }
         let changes = difference(&template, job.clone());
