@@ -77,12 +77,10 @@ pub(crate) async fn run(ctx: &CliContext, args: &WhyArgs) -> anyhow::Result<Exit
 
 /// Explains one job, or a cluster by its first waiting job and by the causes of its failures.
 async fn why_jobs(ctx: &CliContext, (cluster, proc): (u32, Option<u32>)) -> anyhow::Result<()> {
+    let is_not_found =
+        |error: &anyhow::Error| matches!(error.downcast_ref(), Some(CliError::NotFound(_)));
     let explained = match why_job(ctx, (cluster, proc)).await {
-        Err(error)
-            if proc.is_none() && matches!(error.downcast_ref(), Some(CliError::NotFound(_))) =>
-        {
-            None
-        }
+        Err(error) if proc.is_none() && is_not_found(&error) => None,
         explained => Some(explained?),
     };
     let mut selection = JobSelection::default();
@@ -104,11 +102,15 @@ async fn why_jobs(ctx: &CliContext, (cluster, proc): (u32, Option<u32>)) -> anyh
         (Some(explained), _) => explained,
         (None, Some(id)) => why_job(ctx, (id.cluster, Some(id.proc))).await?,
         // A cluster may be in the queue although none of its jobs is materialized yet.
-        (None, None) => why_job(ctx, (cluster, Some(0))).await.map_err(|_| {
-            CliError::NotFound(format!(
-                "cluster {cluster} not found in the queue or the history; see `allot job history`"
-            ))
-        })?,
+        (None, None) => match why_job(ctx, (cluster, Some(0))).await {
+            Err(error) if is_not_found(&error) => {
+                return Err(CliError::NotFound(format!(
+                    "cluster {cluster} not found in the queue or the history; see `allot job history`"
+                ))
+                .into());
+            }
+            first => first?,
+        },
     };
     let mut title = format!("job {}.{}", id.cluster, id.proc);
     if is_finished_array {

@@ -9,10 +9,11 @@ use allotment_batch::internal::client::submit::{
     SubmitFileSource, expand, submit_cluster, submit_file,
 };
 use allotment_batch::internal::command_job::{self, CommandJob};
-use allotment_batch::internal::job_options::array::{ArrayRequest, INDEX_VARIABLE};
+use allotment_batch::internal::job_options::array::{ArrayRequest, INDEX_MARK, INDEX_VARIABLE};
 use allotment_batch::internal::job_options::dependency::Dependencies;
 use allotment_batch::internal::job_options::{self};
 use allotment_batch::internal::project::JobProject;
+use allotment_batch::internal::submit::paths::{self, PathField};
 use allotment_batch::internal::submit::spec::PROC_PLACEHOLDER;
 use allotment_batch::internal::submit::{self, SubmissionForm};
 use allotment_proto::allot::{SubmittedCluster, WaitJobsRequest};
@@ -126,7 +127,23 @@ pub(super) async fn submit(ctx: &CliContext, args: JobSubmitArgs) -> anyhow::Res
 
 pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<ExitCode> {
     let directory = std::env::current_dir().context("cannot determine the current directory")?;
-    let absolute = |path: Option<PathBuf>| path.map(|p| text(&directory.join(p)));
+    // The index is replaced only in what the user wrote, and not in the current directory's name.
+    let indexed = |written: &str| match args.array {
+        Some(_) => written.replace(INDEX_MARK, PROC_PLACEHOLDER),
+        None => written.to_owned(),
+    };
+    let mut fixed_paths = None;
+    for (field, path) in [
+        (PathField::Output, &args.stdout),
+        (PathField::Error, &args.stderr),
+    ] {
+        paths::record_form(
+            &mut fixed_paths,
+            field,
+            &path.as_deref().map(text).unwrap_or_default(),
+        );
+    }
+    let absolute = |path: Option<PathBuf>| path.map(|p| text(&directory.join(indexed(&text(&p)))));
     let (owner, flags) = (allotment_operator::host::user(), &args.workload);
     let named = first_command(&args.command, args.array.as_ref());
     let request = flags.project(&named, args.image.as_deref(), args.workdir.as_deref())?;
@@ -135,7 +152,7 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
     let seconds = |time: Duration| u32::try_from(time.as_secs().max(1)).unwrap_or(u32::MAX);
     let role = flags.role.as_ref().filter(|it| **it != Role::star());
     let mut job = CommandJob {
-        command: args.command,
+        command: args.command.iter().map(|it| indexed(it)).collect(),
         image: args.image,
         cpus: Some(args.cpus.as_f64()),
         mem: args.mem,
@@ -155,20 +172,13 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
         ..CommandJob::default()
     };
     if args.array.is_some() {
-        let files = job
-            .stdout
-            .iter_mut()
-            .chain(&mut job.stderr)
-            .chain(&mut job.log);
-        for text in files.chain(&mut job.command) {
-            *text = text.replace("%a", PROC_PLACEHOLDER);
-        }
         (job.env).insert(INDEX_VARIABLE.to_owned(), PROC_PLACEHOLDER.to_owned());
     }
     let describe = |job: &CommandJob| {
         let cluster =
             allotment_batch::internal::command_job::submission(job.clone(), owner.clone());
         let mut cluster = cluster.map_err(|error| CliError::Usage(format!("--{error}")))?;
+        cluster.template.fixed_paths.clone_from(&fixed_paths);
         if let Some(array) = &args.array {
             job_options::array::apply(array, &mut cluster);
             cluster.template.numbered = Some(true);
@@ -231,8 +241,14 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
 
 /// The command of an array's first job.
 fn first_command(words: &[String], array: Option<&ArrayRequest>) -> Vec<String> {
-    let index = array.map_or_else(|| "%a".to_owned(), |it| it.indices.bounds().0.to_string());
-    words.iter().map(|it| it.replace("%a", &index)).collect()
+    let index = array.map_or_else(
+        || INDEX_MARK.to_owned(),
+        |it| it.indices.bounds().0.to_string(),
+    );
+    words
+        .iter()
+        .map(|it| it.replace(INDEX_MARK, &index))
+        .collect()
 }
 
 /// Fails if the queue is too old for a job's options, or would not run it in `role`.

@@ -143,7 +143,7 @@ impl SeparateQueue {
 }
 
 #[test]
-fn jobs_with_policies_of_their_own_retry_with_more_memory_and_a_new_iwd_warns() {
+fn jobs_with_policies_of_their_own_retry_with_more_memory() {
     let pool = CondorTestPool::start("cpus:4;mem:2048");
     let submit =
         "executable = /bin/true\nhold = true\nperiodic_remove = $(Process) == 99\nqueue 20\n";
@@ -151,10 +151,81 @@ fn jobs_with_policies_of_their_own_retry_with_more_memory_and_a_new_iwd_warns() 
     pool.run("condor_submit job.sub").ok();
     let retries = pool.run("condor_q -af RetryRequestMemory").ok();
     assert_eq!(retries, "1024\n".repeat(20));
+}
 
-    let edited = pool.run("condor_qedit 1 iwd '\"/var\"'");
-    assert!(edited.stderr.contains("absolute paths"), "{edited:?}");
-    edited.ok();
+#[test]
+fn an_edit_says_so_if_the_name_of_an_option_is_only_a_custom_attribute() {
+    let pool = CondorTestPool::start("cpus:4;mem:2048");
+    pool.write("job.sub", "executable = /bin/true\nhold = true\nqueue\n");
+    let program = env!("CARGO_BIN_EXE_allot");
+    let limited = "job run --time 1h --dependency afterok:1 --workdir . -- /bin/true";
+    pool.run(&format!("condor_submit job.sub && {program} {limited}"))
+        .ok();
+    for (edit, is_custom) in [
+        ("1 TimeLimit", true),
+        ("1 arraythrottle", true),
+        ("1 Dependencies", true),
+        ("1 Colour", false),
+        ("2 TimeLimit", false),
+    ] {
+        let edited = pool.run(&format!("condor_qedit {edit} 5"));
+        assert_eq!(
+            edited.stderr.contains("only a custom"),
+            is_custom,
+            "{edit}: {edited:?}"
+        );
+        edited.ok();
+    }
+}
+
+#[test]
+fn only_relative_paths_follow_a_new_iwd() {
+    let pool = CondorTestPool::start("cpus:4;mem:2048");
+    // So many jobs are sent as a table.
+    let submit = "executable = /bin/true\nhold = true\noutput = $(F)\nqueue F from names\n";
+    pool.write("job.sub", submit);
+    let names = "for n in $(seq 1100); do echo out/$n; echo $PWD/out/$n; done >names";
+    pool.run(&format!(
+        "mkdir out new && {names} && condor_submit job.sub"
+    ))
+    .ok();
+    let program = env!("CARGO_BIN_EXE_allot");
+    let files = "--dependency afterok:1 --workdir . --stdout $PWD/fixed --stderr moved";
+    pool.run(&format!("{program} job run {files} -- /bin/true"))
+        .ok();
+    pool.run(r#"condor_qedit -constraint true Iwd "\"$PWD/new\"""#)
+        .ok();
+
+    let listed = |query| {
+        pool.run(&format!("condor_q {query} | sed \"s|$PWD/||g\""))
+            .ok()
+    };
+    let expected: Vec<_> = (1..=1100)
+        .map(|n| format!("new/out/{n}\nout/{n}\n"))
+        .collect();
+    assert_eq!(listed("1 -af Out"), expected.concat());
+    assert_eq!(listed("2 -af Out Err"), "fixed new/moved\n");
+}
+
+#[test]
+fn an_index_replaces_its_mark_in_every_name_that_the_user_wrote() {
+    let pool = CondorTestPool::start("cpus:4;mem:2048");
+    let program = env!("CARGO_BIN_EXE_allot");
+    let prepare = "mkdir -p 50%a/2 50%a/3 && cd 50%a && ln -s /bin/sh sh2 && ln -s /bin/sh sh3";
+    let array = "--array 2-3 --workdir . --stdout %a/out --stderr err.%a --log log.%a --wait";
+    let command = "./sh%a -c 'echo $0 %a; echo %a >&2'";
+    pool.run(&format!(
+        "{prepare} && {program} job run {array} -- {command}"
+    ))
+    .ok();
+    let files = pool
+        .run("cd 50%a && ls && cat 2/out 3/out err.3 && grep -c ^005 log.*")
+        .ok();
+    let names = "2\n3\nerr.2\nerr.3\nlog.2\nlog.3\nsh2\nsh3\n";
+    assert_eq!(
+        files,
+        format!("{names}./sh2 2\n./sh3 3\n3\nlog.2:1\nlog.3:1\n")
+    );
 }
 
 #[test]

@@ -425,13 +425,36 @@ class JobOptions(unittest.TestCase):
         failed = {"cluster": reserved, "proc": 0}
         self.assertEqual(wait({"clusters": [reserved], "jobs": [failed]}), (2, 1))
         self.assertEqual(wait({"jobs": [failed, failed]}), (1, 1))
+        self.assertRaisesRegex(grpc.RpcError, "NOT_FOUND", wait, {"clusters": [reserved], "jobs": [{**failed, "proc": 9}]})
         self.assertRaisesRegex(grpc.RpcError, "ALREADY_EXISTS", self.submit, script, [{"count": 2}], reserved)
+
+    def test_no_placeholder_is_left_in_a_job(self):
+        for field in ["initial_dir", "output_destination"]:
+            template = {field: "/#pRoCiD#", "numbered": True}
+            self.assertRaisesRegex(grpc.RpcError, "is not expanded", self.submit, template, [{"count": 2}])
+
+        def submit_rows(rows):
+            table = {"first": 0, "patterns": [{"arguments": {"items": ["\ufdd01\ufdd1"]}}], "rows": rows}
+            template = {"executable": "/bin/true", "initial_dir": "/", "hold": True}
+            cluster = {"owner": "ann", "batch_name": "", "template": template, "procs": [{"count": 2}], "tables": [table]}
+            return self.queue.SubmitJobs(self.batch.SubmitJobsRequest(clusters=[cluster]), timeout=TIMEOUT).clusters[0].cluster
+
+        self.assertRaisesRegex(grpc.RpcError, "row 1 .* lacks a word", submit_rows, b"0 a b\n0 c\n")
+        self.assertEqual([it.arguments.items[0] for it in self.specs(submit_rows(b"0 a b\n0 c d\n"))], ["b", "d"])
+
+        def array(index):
+            variables = {"items": [{"name": "ALLOT_ARRAY_INDEX", "value": index}]}
+            return {"environment": variables, "numbered": True, "options": {"array_indices": "4-5"}}
+
+        listed = self.specs(self.submit(array("#pRoCiD#"), [{"count": 2}]))
+        self.assertEqual([it.environment.items[0].value for it in listed], ["4", "5"])
+        self.assertRaisesRegex(grpc.RpcError, "ALLOT_ARRAY_INDEX", self.submit, array("4"), [{"count": 2}])
 
     def test_a_misspelt_policy_is_rejected(self):
         selection = {"clusters": [self.submit({}, [{"count": 1}])]}
         for name in ["OnExitHold", "PeriodicRemove", "LeaveJobInQueue", "DeferralTime", "TimeLimit"]:
             command = "leave_in_queue" if name == "LeaveJobInQueue" else re.sub("(?<=.)([A-Z])", r"_\1", name).lower()
-            for spelling in [command, command.upper(), name.lower()]:
+            for spelling in [command, command.upper(), name.lower(), name[:-1], name + "s"]:
                 changes = {"policies": {"items": [{"name": spelling, "value": "true"}]}}
                 self.assertRaisesRegex(grpc.RpcError, name, self.submit, changes, [{"count": 1}])
                 self.assertRaisesRegex(grpc.RpcError, name, self.submit, {}, [{"count": 1, "changes": changes}])
@@ -472,8 +495,9 @@ class JobOptions(unittest.TestCase):
         excluded = 'Machine != "a"'
         template = {"options": {"slurm": {**settings, "tasks_per_node": [2]}}, "cpus_milli": 2000, "requirements": excluded}
         two_tasks = {"clusters": [self.submit(template, [{"count": 1}])]}
-        for changes in [{"cpus_milli": 1000}, {"requirements": "true"}]:
-            self.assertRaisesRegex(grpc.RpcError, "fixed at submission", self.edit, two_tasks, changes)
+        self.assertRaisesRegex(grpc.RpcError, "cores of its tasks", self.edit, two_tasks, {"cpus_milli": 1000})
+        for form in ["true", "({}) || true", "!({})", "true ? true : {}"]:
+            self.assertRaisesRegex(grpc.RpcError, "OLD", self.edit, two_tasks, {"requirements": form.format(excluded)})
         self.edit(two_tasks, {"cpus_milli": 3000, "requirements": f"({excluded}) && Memory > 1"})
 
         changes = {"options": {"slurm": settings}}

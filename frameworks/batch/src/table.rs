@@ -93,13 +93,25 @@ pub fn count_marks(spec: &JobSpec) -> usize {
     texts(&mut spec).map(|t| t.matches(MARK).count()).sum()
 }
 
+/// How many words a row of this pattern must have.
+fn n_words(pattern: &JobSpec) -> usize {
+    let last = |text: &mut String| {
+        let index = |part: &str| part.split_once(MARK_END)?.0.parse::<usize>().ok();
+        text.split(MARK).skip(1).filter_map(index).max()
+    };
+    let last = texts(&mut pattern.clone()).filter_map(last).max();
+    last.map_or(0, |index| index.saturating_add(1))
+}
+
 /// Why a job table is malformed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum JobTableError {
     #[error("a job table must be at most {ROWS_MAX} bytes of UTF-8 lines without NUL")]
     InvalidText,
-    #[error("row {row} of a job table refers to no pattern or exceeds {ROW_MAX} bytes")]
+    #[error(
+        "row {row} of a job table refers to no pattern, lacks a word for it, or exceeds {ROW_MAX} bytes"
+    )]
     InvalidRow { row: usize },
 }
 
@@ -177,6 +189,20 @@ impl IndexedJobTable {
             rows,
             ends,
         })
+    }
+
+    /// Checks that no placeholder would be left in a job. A stored table is not checked.
+    pub(crate) fn check_words(&self) -> Result<(), JobTableError> {
+        let needed = Vec::from_iter(self.patterns.iter().map(n_words));
+        let is_short =
+            |row: JobTableRow<'_>| row.words.split_terminator(' ').count() < needed[row.index];
+        match self
+            .procs()
+            .position(|proc| self.row(proc).is_some_and(is_short))
+        {
+            Some(row) => Err(JobTableError::InvalidRow { row }),
+            None => Ok(()),
+        }
     }
 
     /// The numbers of its jobs.

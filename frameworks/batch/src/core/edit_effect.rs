@@ -4,11 +4,13 @@
 
 use std::collections::BTreeSet;
 
+use allotment_classads::AdExpression;
 use allotment_proto::internal::allot::{JobSelection, JobSpec};
 
 use super::QueueCore;
 use super::error::{InvalidQueueRequest, JobSpecError};
 use super::job::{JobCluster, JobKey};
+use crate::internal::job_options::attributes::{REQUEST_CPUS, REQUIREMENTS};
 use crate::internal::job_options::slurm::is_valid_edit;
 use crate::internal::job_options::{self, ARRAY_THROTTLE, CONTAINER_WORKDIR, SLURM_JOB};
 use crate::internal::project;
@@ -34,16 +36,23 @@ fn ignored_part(changes: &JobSpec, template: &JobSpec) -> Option<&'static str> {
     (transfers && project::is_in(template)).then_some("the transferred files of a project")
 }
 
-/// Whether `changes` would drop the nodes that a Slurm job has asked for, or the cores of its tasks.
-fn contradicts_slurm(changes: &JobSpec, template: &JobSpec) -> bool {
-    let Some(settings) = &job_options::of(template).slurm else {
-        return false;
-    };
+/// The conditions that an expression joins with `&&`.
+fn conditions(text: &str) -> BTreeSet<String> {
+    let parsed = text.parse::<AdExpression>().ok();
+    let all = parsed.iter().flat_map(AdExpression::conditions);
+    all.map(ToString::to_string).collect()
+}
+
+/// The part of `changes` that would drop the nodes that a Slurm job has asked for, or the cores of
+/// its tasks.
+fn contradiction_to_slurm(changes: &JobSpec, template: &JobSpec) -> Option<&'static str> {
+    let settings = job_options::of(template).slurm.as_ref()?;
     // The requirements hold its partition, `--nodelist`, `--exclude` and `--constraint`.
-    let requirements = changes
-        .requirements
-        .as_ref()
-        .zip(template.requirements.as_ref());
+    if let (Some(new), Some(old)) = (&changes.requirements, &template.requirements)
+        && !conditions(new).is_superset(&conditions(old))
+    {
+        return Some(REQUIREMENTS);
+    }
     let tasks = settings.tasks_per_node.iter().copied().max().unwrap_or(1);
     let needed = u64::from(tasks) * u64::from(settings.cpus_per_task.unwrap_or(1));
     // With `--overcommit`, it was submitted with fewer.
@@ -51,8 +60,7 @@ fn contradicts_slurm(changes: &JobSpec, template: &JobSpec) -> bool {
     let submitted = (nodes.filter_map(|it| it.changes.as_ref()?.cpus_milli))
         .fold(template.cpus_milli(), u64::max);
     let needed_milli = needed.saturating_mul(1000).min(submitted);
-    requirements.is_some_and(|(new, old)| !new.contains(old.as_str()))
-        || changes.cpus_milli.is_some_and(|it| it < needed_milli)
+    (changes.cpus_milli? < needed_milli).then_some(REQUEST_CPUS)
 }
 
 fn invalid_option(name: &'static str) -> InvalidQueueRequest {
@@ -72,11 +80,10 @@ impl QueueCore {
         ids.extend(keys.iter().map(|key| key.cluster));
         for (id, cluster) in (ids.into_iter()).filter_map(|id| Some((id, self.clusters.get(&id)?)))
         {
-            if let Some(name) = job_options::misplaced(changes, &cluster.template) {
+            if let Some(name) = job_options::misplaced(changes, &cluster.template)
+                .or_else(|| contradiction_to_slurm(changes, &cluster.template))
+            {
                 return Err(invalid_option(name));
-            }
-            if contradicts_slurm(changes, &cluster.template) {
-                return Err(InvalidQueueRequest::NotEditable);
             }
             let is_whole = whole.contains(&id)
                 || self.unmaterialized(id).is_empty()

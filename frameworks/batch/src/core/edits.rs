@@ -8,13 +8,12 @@ use prost::Message as _;
 use super::error::InvalidQueueRequest;
 use super::event_log::JobLogEvent;
 use super::job::{BatchJobState, JobCluster, JobKey};
-use super::plugins::scheme;
 use super::submit::{check_length, check_spec};
 use super::{QueueCore, QueueRejection, QueueReply, QueueTicket};
-use crate::internal::job_options::array::INDEX_VARIABLE;
+use crate::internal::job_options::array::{INDEX_MARK, INDEX_VARIABLE};
 use crate::internal::job_options::{self, ARRAY_THROTTLE};
-use crate::internal::submit::edit;
 use crate::internal::submit::spec::{self, PROC_PLACEHOLDER};
+use crate::internal::submit::{edit, paths};
 use crate::internal::table::count_marks;
 
 /// The most bytes of edits that one job accumulates.
@@ -43,39 +42,10 @@ pub(crate) fn merge_changes(before: &JobSpec, changes: &JobSpec) -> JobSpec {
     }
 }
 
-/// The paths of a job that are relative to its initial directory in HTCondor.
-fn paths(spec: &mut JobSpec) -> impl Iterator<Item = &mut String> {
-    let inputs = spec
-        .transfer_input
-        .iter_mut()
-        .flat_map(|list| &mut list.items);
-    let remaps = spec
-        .output_remaps
-        .iter_mut()
-        .flat_map(|list| &mut list.items);
-    let single = [&mut spec.input, &mut spec.output, &mut spec.error];
-    (inputs.chain(remaps.map(|remap| &mut remap.value))).chain(single.into_iter().flatten())
-}
-
 /// The description of a job after `changes`, whose paths may be relative.
 pub(crate) fn apply_changes(current: &JobSpec, changes: &JobSpec) -> JobSpec {
     let (mut current, mut changes) = (current.clone(), changes.clone());
-    let old = format!("{}/", current.initial_dir().trim_end_matches('/'));
-    let new = changes.initial_dir.as_deref().unwrap_or(&old);
-    let new = format!("{}/", new.trim_end_matches('/'));
-    for path in paths(&mut current).filter(|path| new != old && path.starts_with(&old)) {
-        path.replace_range(..old.len(), &new);
-    }
-    let resolve = |path: &mut String| {
-        if !path.is_empty() && !path.starts_with('/') && scheme(path).is_none() {
-            path.insert_str(0, &new);
-        }
-    };
-    paths(&mut changes).for_each(resolve);
-    changes.log.iter_mut().for_each(resolve);
-    if current.transfer_executable != Some(false) {
-        changes.executable.iter_mut().for_each(resolve);
-    }
+    paths::resolve(&mut current, &mut changes);
     // The new amounts are those of all nodes.
     let nodes = current.parallel.iter_mut().flat_map(|it| &mut it.nodes);
     for own in nodes.filter_map(|it| it.changes.as_mut()) {
@@ -115,14 +85,14 @@ pub(super) fn edited_job(
     if let Some(index) = index {
         // `allot job run --array` replaces this in the command and in file names, but in no variable.
         let mut environment = changes.environment.take();
-        spec::substitute_number(&mut changes, "%a", proc);
+        spec::substitute_proc(&mut changes, INDEX_MARK, proc);
         if let Some(list) = &mut environment {
             list.items.retain(|it| it.name != INDEX_VARIABLE);
             list.items.push(index.clone());
         }
         changes.environment = environment;
     }
-    spec::substitute_number(&mut changes, PROC_PLACEHOLDER, proc);
+    spec::substitute_proc(&mut changes, PROC_PLACEHOLDER, proc);
     apply_changes(current, &changes)
 }
 

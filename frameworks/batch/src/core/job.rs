@@ -165,6 +165,9 @@ impl JobCluster {
         let job_log = changed.and_then(|spec| spec.log.as_deref());
         let log = job_log.or(self.template.log.as_deref());
         let log = log.filter(|log| !log.is_empty())?;
+        if log.contains(spec::PROC_PLACEHOLDER) {
+            return self.spec(proc).log.map(Cow::Owned);
+        }
         Some(match job_log.and_then(|_| self.row(proc)) {
             Some(row) => table::fill(log, &row.words()),
             None => Cow::Borrowed(log),

@@ -17,12 +17,12 @@ use super::record::{QueueRecord, StoredChanges, StoredCluster};
 use super::remote_files::FileLocation;
 use super::{QueueCore, QueueRejection, QueueReply, QueueTicket};
 use super::{container, plugins};
-use crate::internal::job_options::array::{ARRAY_LEN_MAX, ArrayIndices};
-use crate::internal::job_options::attributes::OPTION_ATTRIBUTES;
+use crate::internal::job_options::array::{ARRAY_LEN_MAX, ArrayIndices, INDEX_VARIABLE};
+use crate::internal::job_options::attributes::{NUMBERED, OPTION_ATTRIBUTES};
 use crate::internal::job_options::mail::MailRequest;
 use crate::internal::job_options::{self, ARRAY_INDICES, DEPENDENCIES, SLURM_JOB, SLURM_MAIL};
 use crate::internal::submit::commands::{POLICIES, PolicyCommand, policy_attributes};
-use crate::internal::submit::spec;
+use crate::internal::submit::spec::{self, PROC_PLACEHOLDER};
 use crate::internal::submit::values::positive_amount;
 use crate::internal::table::{self, IndexedJobTable, MARKS_MAX};
 
@@ -264,7 +264,8 @@ pub(super) fn check_cluster(cluster: &ClusterSubmission) -> Result<(), JobSpecEr
     check_options(cluster, jobs)?;
     let mut end = 0;
     for table in &cluster.tables {
-        let procs = IndexedJobTable::new(table.clone())?.procs();
+        let indexed = IndexedJobTable::new(table.clone())?;
+        let procs = indexed.procs();
         if procs.start < end || u64::from(procs.end) > jobs {
             return Err(JobSpecError::TablesOverlap);
         }
@@ -273,6 +274,7 @@ pub(super) fn check_cluster(cluster: &ClusterSubmission) -> Result<(), JobSpecEr
         if table.patterns.iter().any(|p| marks(p) > MARKS_MAX) {
             return Err(JobSpecError::TooManyMarks);
         }
+        indexed.check_words()?;
     }
     let changes = cluster
         .procs
@@ -298,7 +300,16 @@ fn check_options(cluster: &ClusterSubmission, n_jobs: u64) -> Result<(), JobSpec
         && !spec::is_late_materialized(template);
     let has_all_jobs = |array: ArrayIndices| u64::from(array.count()) == n_jobs;
     let options = job_options::of(template);
+    // A job of an array is listed with its own index, which all jobs of a copy would repeat.
+    let mut variables = template.environment.iter().flat_map(|list| &list.items);
+    let repeats_index = options.array_indices.is_some()
+        && options.slurm.is_none()
+        && n_jobs > 1
+        && variables.any(|it| {
+            it.name == INDEX_VARIABLE && (it.value != PROC_PLACEHOLDER || !template.numbered())
+        });
     let checks = [
+        (NUMBERED, !repeats_index),
         (
             ARRAY_INDICES,
             options.array_indices.is_none()
@@ -399,15 +410,22 @@ fn check_nodes(spec: &JobSpec) -> Result<(), JobSpecError> {
 fn ignored_policy(spec: &JobSpec) -> Option<&'static str> {
     let mut entries = spec.policies.iter().flat_map(|list| &list.items);
     entries.find_map(|entry| {
-        let letters = entry.name.replace('_', "");
-        let is_meant = |name: &&str| name.eq_ignore_ascii_case(&letters);
+        if policy_attributes().any(|name| name == entry.name) {
+            return None;
+        }
+        // Other names stay, because the job's expressions can refer to them.
+        let letters = entry.name.replace('_', "").to_ascii_lowercase();
+        let is_meant = |name: &&str| {
+            name.len().abs_diff(letters.len()) <= 1
+                && strsim::osa_distance(&name.to_ascii_lowercase(), &letters) <= 1
+        };
         let mut options = OPTION_ATTRIBUTES.iter().map(|option| option.name);
         let policy = || {
             let is_command = |it: &&PolicyCommand| it.command.eq_ignore_ascii_case(&entry.name);
             let by_command = POLICIES.iter().find(is_command).map(|it| it.attribute);
             by_command.or_else(|| policy_attributes().find(is_meant))
         };
-        (options.find(is_meant)).or_else(|| policy().filter(|name| *name != entry.name))
+        (options.find(is_meant)).or_else(policy)
     })
 }
 
@@ -473,6 +491,10 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), JobSpecError> {
                 path: path.clone(),
             });
         }
+    }
+    let mut directories = spec.initial_dir.iter().chain(&spec.output_destination);
+    if directories.any(|it| it.contains(PROC_PLACEHOLDER)) {
+        return Err(JobSpecError::InvalidOption { name: NUMBERED });
     }
     check_nodes(spec)?;
     if let Some(name) = ignored_policy(spec) {

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use allotment_proto::internal::allot::ClusterSubmission;
 
+use crate::internal::submit::spec::PROC_PLACEHOLDER;
+use crate::internal::table::MARK;
 use crate::owner;
 
 /// Why the owner of a job cannot write its event log or output.
@@ -35,20 +37,25 @@ pub(super) fn check(cluster: &ClusterSubmission) -> Result<(), OutputPathError> 
     let patterns = cluster.tables.iter().flat_map(|table| &table.patterns);
     let specs = std::iter::once(template).chain(changes).chain(patterns);
     // The queue rejects relative paths. A path with placeholders is checked when its job runs.
-    let absolute =
-        |path: &&String| path.starts_with('/') && !path.contains(crate::internal::table::MARK);
+    let absolute = |path: &&String| {
+        let directory = path.rsplit_once('/').unwrap_or_default().0;
+        path.starts_with('/') && !path.contains(MARK) && !directory.contains(PROC_PLACEHOLDER)
+    };
     let logs = specs
         .clone()
         .flat_map(|spec| &spec.log)
         .chain(&template.dag_log);
-    for log in logs.filter(absolute).collect::<BTreeSet<_>>() {
+    let (numbered_logs, logs): (BTreeSet<_>, BTreeSet<_>) = logs
+        .filter(absolute)
+        .partition(|log| log.contains(PROC_PLACEHOLDER));
+    for log in logs {
         owner::append(template.user.as_ref(), log).map_err(|error| OutputPathError::EventLog {
             path: log.clone(),
             error,
         })?;
     }
     let outputs = specs.flat_map(|spec| spec.output.iter().chain(&spec.error));
-    let outputs: BTreeSet<&String> = outputs.filter(absolute).collect();
+    let outputs: BTreeSet<&String> = outputs.filter(absolute).chain(numbered_logs).collect();
     let check_outputs = || {
         Ok(outputs
             .iter()

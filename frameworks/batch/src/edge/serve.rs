@@ -525,6 +525,9 @@ impl Batch for QueueServer {
         for key in std::mem::take(&mut counts.jobs) {
             let history_job = self.read_history(move |reader| reader.show(key)).await?;
             let history_job = history_job.ok_or_else(|| job_not_found(key))?;
+            if counts.whole.contains(&key.cluster) {
+                continue;
+            }
             counts.total += 1;
             counts.ended += 1;
             counts.failed += u32::from(!history_job.end.success);

@@ -23,6 +23,8 @@ pub(crate) struct WaitSelectionCounts {
     /// The clusters and jobs that are not in the queue and must be looked up in the history.
     pub(crate) clusters: Vec<u32>,
     pub(crate) jobs: Vec<JobKey>,
+    /// The selected clusters. A job of one of them must exist, but is not counted again.
+    pub(crate) whole: BTreeSet<u32>,
 }
 
 #[derive(Debug)]
@@ -45,9 +47,7 @@ impl WaitSelectionCounts {
         if selection.all == Some(true) {
             clusters.extend(core.clusters().iter().map(|view| view.cluster));
         }
-        let mut jobs = BTreeSet::from_iter(selection.jobs.iter().map(JobKey::from));
-        jobs.retain(|key| !clusters.contains(&key.cluster));
-        for cluster in clusters {
+        for &cluster in &clusters {
             match core.progress(cluster) {
                 Some((total, ended, failed)) => {
                     counts.total += total;
@@ -60,7 +60,8 @@ impl WaitSelectionCounts {
                 None => counts.clusters.push(cluster),
             }
         }
-        for key in jobs {
+        counts.whole = clusters;
+        for key in BTreeSet::from_iter(selection.jobs.iter().map(JobKey::from)) {
             if core.job(key).is_none() && !core.unmaterialized(key.cluster).contains(&key.proc) {
                 counts.jobs.push(key);
             } else if remaining.insert(key) {

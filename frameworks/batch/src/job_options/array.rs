@@ -9,6 +9,8 @@ use allotment_proto::internal::allot::{ClusterSubmission, ProcRun};
 pub const ARRAY_LEN_MAX: u32 = 1_000_000;
 /// The variable that has the index of a job of `allot job run --array`.
 pub const INDEX_VARIABLE: &str = "ALLOT_ARRAY_INDEX";
+/// What the user of such an array writes for the index in its command and file names.
+pub const INDEX_MARK: &str = "%a";
 /// The highest index.
 pub const INDEX_MAX: u32 = 1_000_000_000;
 

@@ -132,6 +132,11 @@ pub(crate) static OPTION_ATTRIBUTES: [OptionAttribute; 11] = [
     },
 ];
 
+/// The fields of a job that are not options, but have [`advice`].
+pub(crate) const NUMBERED: &str = "numbered";
+pub(crate) const REQUEST_CPUS: &str = "RequestCpus";
+pub(crate) const REQUIREMENTS: &str = "Requirements";
+
 /// How to set the option with this name.
 pub(crate) fn advice(name: &str) -> &'static str {
     match name {
@@ -162,6 +167,18 @@ pub(crate) fn advice(name: &str) -> &'static str {
         CONTAINER_WORKDIR => "set `container_workdir` only for a job with a `container`",
         TIME_LIMIT => "set `time_limit_seconds`, with 0 for no limit",
         SUBMIT_HOST => "omit `submit_host`, which the queue sets",
+        NUMBERED => {
+            "`#pRoCiD#` is not expanded in `initial_dir` or `output_destination`, so give each job \
+             its own in `changes`. In an array, set `numbered`, and give ALLOT_ARRAY_INDEX the \
+             value `#pRoCiD#`"
+        }
+        REQUEST_CPUS => {
+            "a Slurm job needs the cores of its tasks, so submit it again with fewer tasks"
+        }
+        REQUIREMENTS => {
+            "a Slurm job keeps the nodes that it was submitted for, so write `(OLD) && (NEW)`, \
+             where OLD is what `condor_q JOB -af:r Requirements` prints"
+        }
         _ if OPTION_ATTRIBUTES.iter().all(|it| it.name != name) => {
             "spell its name in `policies` exactly so"
         }

@@ -21,9 +21,10 @@ use allotment_proto::internal::allot::{
 use super::SubmitFileError;
 use super::arith;
 use super::commands::SubmitCommand;
-use super::error::{SubmitPathError, SubmitValueError};
+use super::error::SubmitValueError;
 use super::files::SubmitFileChecker;
 use super::macros::Macros;
+use super::paths::{self, PathField};
 use super::quote;
 use super::submit_host::SubmitEnvironment;
 use super::values::{
@@ -321,27 +322,34 @@ impl<'a> JobSpecBuilder<'a> {
         }
         spec.stream_output = reader.flag(&["stream_output", "streamout"]);
         spec.stream_error = reader.flag(&["stream_error", "streamerr"]);
-        let mut file =
-            |command: SubmitCommand, check: &mut dyn FnMut(&str) -> Result<(), SubmitPathError>| {
-                let path = reader.text(command)?;
-                let path = path_text(&Path::new(&directory).join(unquoted(&path)));
-                if path == "/dev/null" {
-                    return None;
-                }
-                // A missing initial directory was already reported.
-                if has_directory && let Err(problem) = check(&path) {
-                    reader.refuse(command, &problem);
-                }
-                Some(path)
+        let mut file = |command: SubmitCommand, field: Option<PathField>| {
+            let written = reader.text(command)?;
+            let path = path_text(&Path::new(&directory).join(unquoted(&written)));
+            if path == "/dev/null" {
+                return None;
+            }
+            if let Some(field) = field {
+                paths::record_form(&mut spec.fixed_paths, field, unquoted(&written));
+            }
+            let mut check = |path| match field {
+                Some(PathField::Input) => self.files.check_file(path),
+                _ => self.files.check_output(path),
             };
-        let files = &mut self.files;
-        spec.input = file(SubmitCommand::Input, &mut |path| files.check_file(path));
-        spec.output = file(SubmitCommand::Output, &mut |path| files.check_output(path));
-        spec.error = file(SubmitCommand::Error, &mut |path| files.check_output(path));
-        spec.log = file(SubmitCommand::Log, &mut |path| files.check_output(path));
+            // A missing initial directory was already reported.
+            if has_directory && let Err(problem) = check(&path) {
+                reader.refuse(command, &problem);
+            }
+            Some(path)
+        };
+        spec.input = file(SubmitCommand::Input, Some(PathField::Input));
+        spec.output = file(SubmitCommand::Output, Some(PathField::Output));
+        spec.error = file(SubmitCommand::Error, Some(PathField::Error));
+        spec.log = file(SubmitCommand::Log, None);
         if let Some(value) = reader.text(SubmitCommand::TransferInput) {
             let mut items = Vec::new();
             for item in list(&value) {
+                let field = PathField::TransferInput(items.len());
+                paths::record_form(&mut spec.fixed_paths, field, unquoted(item));
                 match self.files.resolve_input(&directory, item) {
                     Ok(item) => items.push(item),
                     Err(problem) => reader.refuse(SubmitCommand::TransferInput, &problem),

@@ -9,7 +9,7 @@
 //! - [`job`]: one job's [`JobSpec`] from the expanded commands; `files`: the files it names;
 //!   [`values`]: value parsing.
 //! - `compact`: the jobs of a large `queue` statement as a [table](crate::internal::table).
-//! - [`edit`]: changes to submitted jobs.
+//! - [`edit`]: changes to submitted jobs; [`paths`]: the paths that follow the initial directory.
 //! - [`error`]: the errors of an invalid value, file or edit.
 //! - [`submit_host`]: a submit file's environment: variables, files and the date.
 //!
@@ -27,6 +27,7 @@ pub mod job;
 pub mod lines;
 pub mod macros;
 mod no_effect;
+pub mod paths;
 pub mod queue;
 pub mod quote;
 pub mod spec;
@@ -451,8 +452,11 @@ fn enqueue(
                 macros.defer_proc_number();
                 if let Ok(mut numbered_spec) = builder.build(context.line, macros) {
                     numbered_spec.numbered = Some(true);
-                    are_identical =
-                        !macros.live_used() && spec::of_proc(&numbered_spec, None, proc) == spec;
+                    // The queue of 0.3.0 does not expand the number in a log or a program.
+                    are_identical = !macros.live_used()
+                        && (&numbered_spec.log, &numbered_spec.executable)
+                            == (&spec.log, &spec.executable)
+                        && spec::of_proc(&numbered_spec, None, proc) == spec;
                     if are_identical {
                         spec = numbered_spec;
                     }

@@ -108,6 +108,7 @@ fields! {
     51 stream_output,
     52 stream_error,
     53 java,
+    55 fixed_paths,
 }
 
 /// The placeholder for a job's proc number, used when many jobs differ in nothing else.
@@ -160,7 +161,7 @@ pub const fn is_late_materialized(template: &JobSpec) -> bool {
 pub fn of_proc(template: &JobSpec, changes: Option<&JobSpec>, proc: u32) -> JobSpec {
     let mut spec = changes.map_or_else(|| template.clone(), |changes| overlay(template, changes));
     if spec.numbered.take() == Some(true) {
-        substitute_number(&mut spec, PROC_PLACEHOLDER, proc);
+        substitute_proc(&mut spec, PROC_PLACEHOLDER, proc);
     }
     spec
 }
@@ -184,7 +185,16 @@ pub fn of_node(mut spec: JobSpec, node: u32) -> JobSpec {
     spec
 }
 
-pub(crate) fn substitute_number(spec: &mut JobSpec, mark: &str, number: u32) {
+/// Replaces `mark` with the job's number. Unlike its nodes, a job may have its own program and log.
+pub(crate) fn substitute_proc(spec: &mut JobSpec, mark: &str, proc: u32) {
+    substitute_number(spec, mark, proc);
+    let own = [&mut spec.executable, &mut spec.log].into_iter().flatten();
+    for text in own.filter(|text| text.contains(mark)) {
+        *text = text.replace(mark, &proc.to_string());
+    }
+}
+
+fn substitute_number(spec: &mut JobSpec, mark: &str, number: u32) {
     let lists = [
         &mut spec.arguments,
         &mut spec.transfer_input,

@@ -8,6 +8,7 @@ use allotment_proto::internal::allot::{JobSpec, JobVariable, JobVariables};
 use super::super::commands::{POLICIES, SubmitCommand, SubmitCommandSupport, classify};
 use super::super::error::SubmitValueError;
 use super::super::lines::shorten;
+use super::super::paths::{self, PathField};
 use super::super::values::{
     boolean, cpus, disk_kib, expression, integer, list, memory_mib, positive_amount, unquoted,
 };
@@ -271,6 +272,8 @@ impl JobSpecBuilder<'_> {
                     shorten(pair)
                 )),
                 _ => {
+                    let field = PathField::OutputRemap(items.len());
+                    paths::record_form(&mut spec.fixed_paths, field, destination);
                     let destination = transfers::resolve_location(&directory, destination);
                     let file = path_text(&Path::new(&directory).join(name));
                     let is_standard = matches!(name, "_condor_stdout" | "_condor_stderr")
@@ -325,6 +328,8 @@ impl JobSpecBuilder<'_> {
         });
         let inputs = spec.transfer_input.get_or_insert_default();
         if !inputs.items.contains(&path) {
+            let field = PathField::TransferInput(inputs.items.len());
+            paths::record_form(&mut spec.fixed_paths, field, unquoted(&proxy));
             inputs.items.push(path);
         }
     }

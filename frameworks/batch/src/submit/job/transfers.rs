@@ -7,6 +7,7 @@ use allotment_proto::internal::allot::{FileTransfer, JobSpec};
 use super::super::commands::SubmitCommand;
 use super::super::error::SubmitPathError;
 use super::super::lines::shorten;
+use super::super::paths::{self, PathField};
 use super::super::values::{boolean, list, unquoted};
 use super::{
     JobSpecBuilder, SubmitCommandReader, add_requirement, parse_sandbox_paths, path_text, variables,
@@ -114,6 +115,8 @@ impl JobSpecBuilder<'_> {
             plugins.extend(list(schemes).map(|scheme| (scheme.to_ascii_lowercase(), name.clone())));
             let inputs = &mut spec.transfer_input.get_or_insert_default().items;
             if !inputs.contains(&path) {
+                let field = PathField::TransferInput(inputs.len());
+                paths::record_form(&mut spec.fixed_paths, field, program.trim());
                 inputs.push(path);
             }
         }

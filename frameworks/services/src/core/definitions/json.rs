@@ -331,17 +331,7 @@ impl<'a> JsonFieldReader<'a> {
 /// Whether `typed` equals `known` except for case and one typo: an extra, missing or wrong
 /// character, or two transposed ones.
 fn is_typo(typed: &str, known: &str) -> bool {
-    let [typed, known] = [typed, known].map(|text| text.to_ascii_lowercase().into_bytes());
-    let prefix_len = typed.iter().zip(&known).take_while(|(a, b)| a == b).count();
-    let (a, b) = (typed.split_at(prefix_len).1, known.split_at(prefix_len).1);
-    match (a, b) {
-        ([], []) => true,
-        ([x, y, a @ ..], [v, w, b @ ..]) if x == w && y == v && a == b => true,
-        ([_, a @ ..], [_, b @ ..]) if a == b => true,
-        ([_, a @ ..], b) if a == b => true,
-        (a, [_, b @ ..]) => a == b,
-        _ => false,
-    }
+    strsim::osa_distance(&typed.to_ascii_lowercase(), &known.to_ascii_lowercase()) <= 1
 }
 
 /// Whether a value is an empty array or object.
