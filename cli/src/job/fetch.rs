@@ -46,8 +46,7 @@ pub(super) async fn run(ctx: &CliContext, args: JobFetchArgs) -> anyhow::Result<
     }
     let mut message = format!("fetched the output of {} job(s)", report.n_jobs);
     if let Some(n @ 1..) = n_unfinished {
-        message +=
-            &format!("; {n} have not finished, and `allot job wait` fetches them when they have");
+        message += &format!("; {n} have not finished, so fetch again after `allot job wait`");
     }
     output::done(
         ctx.output,

@@ -165,6 +165,8 @@ fn an_edit_says_so_if_the_name_of_an_option_is_only_a_custom_attribute() {
         ("1 TimeLimit", true),
         ("1 arraythrottle", true),
         ("1 Dependencies", true),
+        ("1 Output", true),
+        ("1 initialdir", true),
         ("1 Colour", false),
         ("2 TimeLimit", false),
     ] {
@@ -176,6 +178,81 @@ fn an_edit_says_so_if_the_name_of_an_option_is_only_a_custom_attribute() {
         );
         edited.ok();
     }
+}
+
+#[test]
+fn an_edit_of_files_that_the_job_would_not_get_is_rejected() {
+    let pool = CondorTestPool::start("cpus:4;mem:2048");
+    let program = env!("CARGO_BIN_EXE_allot");
+    let job = "executable = /bin/true\nhold = true\n";
+    pool.write(
+        "spooled.sub",
+        &format!("{job}transfer_input_files = a, d\nqueue\n"),
+    );
+    pool.write(
+        "plain.sub",
+        &format!("{job}should_transfer_files = NO\nqueue\n"),
+    );
+    pool.write("show.sh", "cat a\n");
+    pool.run(
+        "mkdir d && touch a b d/c && condor_submit -spool spooled.sub && condor_submit plain.sub",
+    )
+    .ok();
+    pool.run(&format!(
+        "{program} job run --dependency afterok:2 -- sh show.sh"
+    ))
+    .ok();
+    for (job, name, value) in [
+        (1, "TransferInput", "a, b"),
+        (1, "In", "b"),
+        (1, "Iwd", "/var"),
+        (2, "TransferInput", "a"),
+        (2, "TransferOutput", "a"),
+        (3, "Iwd", "/var"),
+    ] {
+        let edited = pool.run(&format!("condor_qedit {job} {name} '\"{value}\"'"));
+        assert!(
+            edited.stderr.contains("would have no effect"),
+            "{job} {name}: {edited:?}"
+        );
+    }
+    pool.run(r#"condor_qedit 1 TransferInput '"d/c"' In '"a"' Out '"out"'"#)
+        .ok();
+}
+
+#[test]
+fn a_run_keeps_its_program_and_files_through_an_edit_and_a_restart_of_the_queue() {
+    let (mut apart, pool) = SeparateQueue::start();
+    let program = env!("CARGO_BIN_EXE_allot");
+    pool.script(
+        "job.sh",
+        "echo $2; until [ -e $1/go ]; do sleep 0.1; done; echo $2 >result",
+    );
+    let modes = "should_transfer_files = NO\nqueue\nshould_transfer_files = YES\nqueue\n\
+                 hold = true\noutput_destination = to\nqueue\n";
+    let job = "executable = job.sh\narguments = $ENV(PWD) old\noutput = old.$(Process)\n";
+    pool.write("job.sub", &format!("{job}{modes}"));
+    pool.run("mkdir -p to new/to && condor_submit job.sub").ok();
+    pool.until("condor_q -af JobStatus", "2\n2\n5\n");
+    let edit = r#"Args "\"$PWD new\"" Out '"new.out"' Iwd "\"$PWD/new\"""#;
+    let edited = pool.run(&format!("condor_qedit 1 {edit}"));
+    assert!(edited.stderr.contains("until their next run"), "{edited:?}");
+    apart.restart();
+    pool.until(&format!("{program} job logs 1.0"), "old\n");
+    pool.run(&format!(
+        "touch go && condor_release 1.2 && {program} job wait 1"
+    ))
+    .ok();
+
+    let files = pool.run("grep -r '' old.0 old.1 result to new | sort").ok();
+    assert_eq!(
+        files,
+        "new/new.out:new\nnew/to/result:new\nold.0:old\nold.1:old\nresult:old\n"
+    );
+    let commands = pool
+        .run("condor_history 1 -af ProcId Args | sort | sed \"s|$PWD ||\"")
+        .ok();
+    assert_eq!(commands, "0 old\n1 old\n2 new\n");
 }
 
 #[test]

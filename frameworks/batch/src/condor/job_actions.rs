@@ -11,10 +11,9 @@ use allotment_proto::internal::allot::{
 
 use super::args::{CondorArgs, OptionArity};
 use super::job_filter::{JobFilter, for_each_page, last_finished, left_in_queue};
-use super::{CondorPool, Tool};
+use super::{CondorPool, Tool, edit_notes};
 use crate::internal::client::QueueCalls as _;
 use crate::internal::client::{BatchClientError, BatchConnection, CommandOutput, parse};
-use crate::internal::job_options;
 use crate::internal::submit::edit;
 
 /// The options of these commands.
@@ -287,17 +286,8 @@ impl JobActionRun {
             output.error_bytes(failure.as_bytes());
             return Ok(());
         }
-        for name in self
-            .names
-            .iter()
-            .filter(|it| job_options::option_named(it).is_some())
-        {
-            if let Some(job) = first_with_attribute(batch, selection.clone(), name).await? {
-                output.note(&format!(
-                    "job {job} was submitted without the option {name}, so this is only a custom \
-                     attribute, as in HTCondor; to use the option, submit the job again with it"
-                ));
-            }
+        if let Some(changes) = &self.changes {
+            edit_notes::print(batch, output, selection, changes).await?;
         }
         if matches!(self.tool, Tool::Qedit | Tool::Prio) {
             return self.names.iter().try_for_each(|name| {
@@ -400,27 +390,6 @@ async fn select_by_owner(
         clusters: owned.into_iter().collect(),
         ..JobSelection::default()
     })
-}
-
-/// The first selected job that has a custom attribute with this name.
-async fn first_with_attribute(
-    batch: &mut BatchConnection,
-    selection: JobSelection,
-    name: &str,
-) -> anyhow::Result<Option<String>> {
-    let mut job_filter = JobFilter::from_args(&CondorArgs::default(), false)?;
-    job_filter.selection = Some(selection);
-    let mut first = None;
-    for_each_page(batch, &job_filter, |jobs| {
-        first = jobs.iter().find_map(|(job, _)| {
-            let mut attributes = job.spec.as_ref()?.attributes.as_ref()?.items.iter();
-            let has_it = attributes.any(|it| it.name.eq_ignore_ascii_case(name));
-            has_it.then(|| format!("{}.{}", job.cluster, job.proc))
-        });
-        Ok(first.is_none())
-    })
-    .await?;
-    Ok(first)
 }
 
 /// Adds to the priority of each job.

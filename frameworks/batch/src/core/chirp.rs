@@ -3,6 +3,7 @@
 use allotment_proto::internal::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
 use allotment_types::{TaskId, Timestamp};
 
+use super::edits::EditSource;
 use super::error::InvalidQueueRequest;
 use super::event_log::JobLogEvent;
 use super::job::JobKey;
@@ -76,7 +77,7 @@ impl QueueCore {
             }),
             ..JobSpec::default()
         };
-        let answer = self.edit_all(&selection, changes)?;
+        let answer = self.edit_all(&selection, changes, EditSource::Run)?;
         let JobVariable { name, value } = attribute;
         if !is_unrestricted(name) {
             self.log(now, key, JobLogEvent::AttributeSet { name, value });

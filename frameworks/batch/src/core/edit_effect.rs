@@ -3,17 +3,21 @@
 //! An edit may repeat a value that it cannot change, so a client can send back what it has listed.
 
 use std::collections::BTreeSet;
+use std::iter;
+use std::path::PathBuf;
 
 use allotment_classads::AdExpression;
-use allotment_proto::internal::allot::{JobSelection, JobSpec};
+use allotment_proto::internal::allot::{FileTransfer, JobSelection, JobSpec};
 
-use super::QueueCore;
+use super::edits::edited_job;
 use super::error::{InvalidQueueRequest, JobSpecError};
-use super::job::{JobCluster, JobKey};
+use super::job::{JobCluster, JobKey, file_transfer};
+use super::{QueueCore, spool};
 use crate::internal::job_options::attributes::{REQUEST_CPUS, REQUIREMENTS};
 use crate::internal::job_options::slurm::is_valid_edit;
 use crate::internal::job_options::{self, ARRAY_THROTTLE, CONTAINER_WORKDIR, SLURM_JOB};
 use crate::internal::project;
+use crate::internal::submit::spec;
 
 /// Whether `changes` has another value than `template` for one of these fields.
 macro_rules! differs {
@@ -33,7 +37,44 @@ fn ignored_part(changes: &JobSpec, template: &JobSpec) -> Option<&'static str> {
     if is_slurm && (transfers || differs!(changes, template, input output error)) {
         return Some("the files of a Slurm job");
     }
-    (transfers && project::is_in(template)).then_some("the transferred files of a project")
+    // Its snapshot would stay that of the old directory.
+    (project::is_in(template) && (transfers || differs!(changes, template, initial_dir)))
+        .then_some("the directory or the transferred files of a project")
+}
+
+/// The part of `changes` that names files which job `proc` would not transfer.
+fn untransferred_part(
+    cluster: &JobCluster,
+    proc: u32,
+    current: &JobSpec,
+    changes: &JobSpec,
+) -> Option<&'static str> {
+    let mut inputs = changes.transfer_input.iter().flat_map(|it| &it.items);
+    let has_files = inputs.next().is_some()
+        || changes
+            .transfer_output
+            .as_ref()
+            .is_some_and(|it| !it.items.is_empty())
+        || changes
+            .output_remaps
+            .as_ref()
+            .is_some_and(|it| !it.items.is_empty());
+    if file_transfer(current) == FileTransfer::No
+        && has_files
+        && differs!(changes, current, transfer_input transfer_output output_remaps)
+    {
+        return Some("the transferred files of a job without file transfer");
+    }
+    cluster.template.spool.as_ref()?;
+    let inputs = |mut spec| Vec::from_iter(spool::inputs(&mut spec).map(|it| PathBuf::from(&*it)));
+    let mut missing = inputs(edited_job(cluster, proc, current, changes));
+    // The spool has the files of all jobs of the cluster, and what is below their directories.
+    for spec in iter::once(cluster.spec(proc)).chain(cluster.descriptions().cloned()) {
+        let uploaded = BTreeSet::from_iter(inputs(spec));
+        missing.retain(|path| !path.ancestors().any(|it| uploaded.contains(it)));
+        missing.first()?;
+    }
+    Some("the inputs that were uploaded at submission")
 }
 
 /// The conditions that an expression joins with `&&`.
@@ -76,6 +117,7 @@ impl QueueCore {
         changes: &JobSpec,
     ) -> Result<(), InvalidQueueRequest> {
         let whole = BTreeSet::from_iter(self.whole_clusters(selection));
+        let names_files = spec::program_and_files(changes) != JobSpec::default();
         let mut ids = whole.clone();
         ids.extend(keys.iter().map(|key| key.cluster));
         for (id, cluster) in (ids.into_iter()).filter_map(|id| Some((id, self.clusters.get(&id)?)))
@@ -93,7 +135,7 @@ impl QueueCore {
                 if let Some(name) = self.invalid_option_of_job(*key, cluster, changes, is_whole) {
                     return Err(invalid_option(name));
                 }
-                self.check_ignored(*key, cluster, changes)?;
+                self.check_ignored(*key, cluster, changes, names_files)?;
             }
         }
         Ok(())
@@ -129,6 +171,7 @@ impl QueueCore {
         key: JobKey,
         cluster: &JobCluster,
         changes: &JobSpec,
+        names_files: bool,
     ) -> Result<(), InvalidQueueRequest> {
         let (template, is_slurm) = (&cluster.template, self.is_slurm(key));
         let attributes = changes.attributes.iter().flat_map(|list| &list.items);
@@ -142,7 +185,10 @@ impl QueueCore {
             }
             Some(option) => Some(option.name),
             None if resizes && self.node_request(key).is_some() => Some("the size of its nodes"),
-            None => ignored_part(changes, template),
+            None => ignored_part(changes, template).or_else(|| {
+                let job = self.jobs.get(&key).filter(|_| names_files)?;
+                untransferred_part(cluster, key.proc, &job.spec(key, cluster), changes)
+            }),
         };
         subject.map_or(Ok(()), |subject| {
             Err(InvalidQueueRequest::EditWithoutEffect { job: key, subject })

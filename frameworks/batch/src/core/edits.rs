@@ -19,6 +19,15 @@ use crate::internal::table::count_marks;
 /// The most bytes of edits that one job accumulates.
 const EDITS_MAX: usize = 1024 * 1024;
 
+/// Who edits a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum EditSource {
+    /// The current run keeps its program and files, or its output would pass for that of the new ones.
+    User,
+    /// The run itself, which may redirect its own output.
+    Run,
+}
+
 /// `before` with `changes` on top. Attributes, policies and options are merged by name.
 pub(crate) fn merge_changes(before: &JobSpec, changes: &JobSpec) -> JobSpec {
     let merge = |before: &Option<JobVariables>, changes: &Option<JobVariables>| {
@@ -151,7 +160,7 @@ impl QueueCore {
         selection: &JobSelection,
         changes: JobSpec,
     ) {
-        let answer = self.edit_all(selection, changes);
+        let answer = self.edit_all(selection, changes, EditSource::User);
         self.reply(ticket, answer.unwrap_or_else(QueueReply::Refused));
     }
 
@@ -160,6 +169,7 @@ impl QueueCore {
         &mut self,
         selection: &JobSelection,
         changes: JobSpec,
+        source: EditSource,
     ) -> Result<QueueReply, QueueRejection> {
         let mut changes = validate_changes(changes).map_err(QueueRejection::Invalid)?;
         let keys = self.select(selection)?;
@@ -185,7 +195,7 @@ impl QueueCore {
         clusters.dedup();
         for key in keys {
             let priority = self.jobs.get(&key).map(|job| job.priority);
-            if self.edit(key, &changes) {
+            if self.edit(key, &changes, source) {
                 changed += 1;
                 if let Some((from, to)) = priority.zip(changes.priority) {
                     self.log(self.now, key, JobLogEvent::PriorityChanged { from, to });
@@ -227,7 +237,7 @@ impl QueueCore {
         }
     }
 
-    pub(super) fn edit(&mut self, key: JobKey, changes: &JobSpec) -> bool {
+    pub(super) fn edit(&mut self, key: JobKey, changes: &JobSpec, source: EditSource) -> bool {
         let (Some(cluster), Some(job)) = (self.clusters.get(&key.cluster), self.jobs.get(&key))
         else {
             return false;
@@ -238,6 +248,11 @@ impl QueueCore {
             return false;
         }
         let edits = spec::difference(&cluster.spec(key.proc), edited).unwrap_or_default();
+        let before = spec::program_and_files(job.edits.as_deref().unwrap_or(&JobSpec::default()));
+        let has_run = job.running().is_some() || job.last_run.is_some();
+        let launched_with =
+            (source == EditSource::User && has_run && before != spec::program_and_files(&edits))
+                .then_some(before);
         let (submitted, is_idle) = (cluster.submitted, job.state == BatchJobState::Idle);
         if is_idle {
             self.idle.remove(job.size, job.priority, submitted, key);
@@ -246,6 +261,9 @@ impl QueueCore {
         self.register_start_times(key.cluster, [changes]);
         self.register_periodic_policies(key.cluster, [changes]);
         self.set_edits(key, edits);
+        if let Some((job, before)) = self.jobs.get_mut(&key).zip(launched_with) {
+            job.launched_with.get_or_insert_with(|| Box::new(before));
+        }
         if let Some(job) = self.jobs.get(&key).filter(|_| is_idle) {
             self.idle.insert(job.size, job.priority, submitted, key);
             self.scheduler.wake();

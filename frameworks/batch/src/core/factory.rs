@@ -170,7 +170,7 @@ impl QueueCore {
         self.clusters.insert(id, cluster);
         self.review_start_time(key);
         if let Some(edits) = edits {
-            self.edit(key, &edits);
+            self.edit(key, &edits, edits::EditSource::User);
         }
         self.log_submission(now, id, proc..proc + 1);
     }

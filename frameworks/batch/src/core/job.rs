@@ -559,6 +559,8 @@ pub struct BatchJob {
     pub reason: Option<Arc<str>>,
     /// The changes that a user made to its description after submission.
     pub edits: Option<Box<JobSpec>>,
+    /// The program and files in `edits` at the latest launch, if they have been edited since.
+    pub launched_with: Option<Box<JobSpec>>,
 }
 
 impl BatchJob {
@@ -577,6 +579,7 @@ impl BatchJob {
             last_run: None,
             reason: None,
             edits: None,
+            launched_with: None,
         }
     }
 
@@ -616,6 +619,24 @@ impl BatchJob {
         let submitted = cluster.spec(key.proc);
         match &self.edits {
             Some(edits) => spec::overlay(&submitted, edits),
+            None => submitted,
+        }
+    }
+
+    /// Its edits, but with the program and files of its latest run.
+    pub(super) fn edits_of_run(&self) -> Option<JobSpec> {
+        let mut edits = self.edits.as_deref()?.clone();
+        if let Some(mut launched) = self.launched_with.clone() {
+            spec::swap_program_and_files(&mut edits, &mut launched);
+        }
+        Some(edits)
+    }
+
+    /// [`Self::spec`], but with the program and files of its latest run.
+    pub(super) fn spec_of_run(&self, key: JobKey, cluster: &JobCluster) -> JobSpec {
+        let submitted = cluster.spec(key.proc);
+        match self.edits_of_run() {
+            Some(edits) => spec::overlay(&submitted, &edits),
             None => submitted,
         }
     }

@@ -315,7 +315,7 @@ impl QueueCore {
             && let Some(running) = job.running().filter(|it| it.eviction.is_none())
         {
             let (code, reason) =
-                shell::hold_for(failure, &job.spec(key, cluster), &running.run.host);
+                shell::hold_for(failure, &job.spec_of_run(key, cluster), &running.run.host);
             self.detach_run(key);
             self.hold_without_run(now, key, code, failure.1, &reason);
             return self
@@ -376,10 +376,7 @@ impl QueueCore {
                 errno,
                 standard,
             }) => {
-                let directory = self
-                    .clusters
-                    .get(&key.cluster)
-                    .and_then(|cluster| cluster.spec(key.proc).initial_dir);
+                let directory = self.spec_of_run(key).and_then(|spec| spec.initial_dir);
                 let code = if directory.as_deref() == Some(path.as_str()) {
                     codes::INITIAL_DIR
                 } else if standard {
@@ -387,8 +384,11 @@ impl QueueCore {
                 } else {
                     codes::TRANSFER_OUTPUT
                 };
-                let reason =
-                    format!("cannot write {path}: {error}; make it writable and release the job");
+                let fix = match errno.cast_signed() {
+                    nix::libc::ENOENT => "create its directory",
+                    _ => "make it writable",
+                };
+                let reason = format!("cannot write {path}: {error}; {fix} and release the job");
                 self.hold_and_acknowledge(now, key, code, errno, &reason);
             }
             Err(OutputTransferError::Fetch { name, error })
@@ -665,7 +665,7 @@ impl QueueCore {
             cancelled_by: end.cancelled_by,
             exit: job.exit.map(Into::into),
             run: job.last_run.as_deref().map(Into::into),
-            edits: job.edits.map(|edits| *edits),
+            edits: job.edits_of_run(),
         };
         self.next_sequence += 1;
         match (removed, success) {

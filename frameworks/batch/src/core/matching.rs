@@ -380,6 +380,7 @@ impl QueueCore {
         job.starts = job.starts.saturating_add(1);
         job.since = now;
         job.reason = None;
+        job.launched_with = None;
         job.state = BatchJobState::Running(Box::new(ActiveRun {
             shares,
             nodes: runs.map(ParallelNode::new).collect(),

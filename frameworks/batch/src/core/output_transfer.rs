@@ -81,7 +81,7 @@ impl QueueCore {
     ) -> Option<Box<OutputTransfer>> {
         let (job, cluster) = (self.jobs.get(&key)?, self.clusters.get(&key.cluster)?);
         let (mut spec, access) = (
-            spec::of_node(job.spec(key, cluster), node),
+            spec::of_node(job.spec_of_run(key, cluster), node),
             self.access(key)?,
         );
         for (destination, filled) in [&mut spec.output, &mut spec.error]

@@ -164,6 +164,9 @@ pub struct StoredJob {
     /// The end of its run, if only the delivery of that output remains.
     #[prost(message, optional, tag = "17")]
     pub undelivered: Option<StoredEnding>,
+    /// The program and files in `edits` at the latest launch, if they have been edited since.
+    #[prost(message, optional, boxed, tag = "18")]
+    pub launched_with: Option<Box<JobSpec>>,
 }
 
 /// A run that has ended and whose last update is acknowledged.
@@ -435,6 +438,7 @@ impl From<&BatchJob> for StoredJob {
             exit: job.exit.map(Into::into),
             run: run.map(Into::into),
             edits: job.edits.as_deref().cloned(),
+            launched_with: job.launched_with.clone(),
         }
     }
 }
@@ -677,6 +681,7 @@ pub(super) fn restore_job_state(job: &mut BatchJob, stored: &StoredJob) {
     job.exit = stored.exit.as_ref().map(Into::into);
     job.reason = stored.reason.as_deref().map(Arc::from);
     job.edits = stored.edits.clone().map(Box::new);
+    job.launched_with.clone_from(&stored.launched_with);
     let run = stored.run.as_ref().and_then(StoredRun::restore);
     job.state = match (stored.status, run) {
         (2, Some(run)) => BatchJobState::Running(Box::new(ActiveRun {

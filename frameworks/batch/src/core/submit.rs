@@ -309,7 +309,7 @@ fn check_options(cluster: &ClusterSubmission, n_jobs: u64) -> Result<(), JobSpec
             it.name == INDEX_VARIABLE && (it.value != PROC_PLACEHOLDER || !template.numbered())
         });
     let checks = [
-        (NUMBERED, !repeats_index),
+        (INDEX_VARIABLE, !repeats_index),
         (
             ARRAY_INDICES,
             options.array_indices.is_none()

@@ -124,6 +124,11 @@ impl QueueCore {
         Some(self.view(key, job, cluster))
     }
 
+    /// The description of an unfinished job, with the program and files of its latest run.
+    pub(crate) fn spec_of_run(&self, key: JobKey) -> Option<JobSpec> {
+        Some((self.jobs.get(&key)?).spec_of_run(key, self.clusters.get(&key.cluster)?))
+    }
+
     /// An unfinished job.
     pub fn job(&self, key: JobKey) -> Option<&BatchJob> {
         self.jobs.get(&key)

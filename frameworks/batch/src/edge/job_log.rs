@@ -14,6 +14,7 @@ use super::serve::QueueServer;
 use super::submit_files::FileSession;
 use crate::internal::core::job::JobKey;
 use crate::internal::core::spool::{JobFileAccess, rebase_path};
+use crate::internal::job_options;
 
 /// How often a followed file is checked for new data.
 const POLL: Duration = Duration::from_millis(200);
@@ -28,11 +29,22 @@ struct OpenedOutput {
 impl QueueServer {
     pub(super) async fn job_log(
         &self,
-        job: allot::JobView,
+        mut job: allot::JobView,
         request: &allot::ReadJobLogRequest,
         unfinished: bool,
     ) -> Result<Streamed<allot::SandboxChunk>, Status> {
         let key = JobKey::from(&request.job);
+        let edited_run = self.inspect(move |core| {
+            core.job(key)?.launched_with.as_ref()?;
+            core.spec_of_run(key)
+                .filter(|spec| !job_options::is_slurm(spec))
+        });
+        if let Some(spec) = edited_run.await? {
+            (job.output, job.error) = (
+                spec.output.unwrap_or_default(),
+                spec.error.unwrap_or_default(),
+            );
+        }
         let name = if request.stderr { "stderr" } else { "stdout" };
         let path = if request.stderr {
             &job.error

@@ -169,8 +169,11 @@ pub(crate) fn advice(name: &str) -> &'static str {
         SUBMIT_HOST => "omit `submit_host`, which the queue sets",
         NUMBERED => {
             "`#pRoCiD#` is not expanded in `initial_dir` or `output_destination`, so give each job \
-             its own in `changes`. In an array, set `numbered`, and give ALLOT_ARRAY_INDEX the \
-             value `#pRoCiD#`"
+             its own in `changes`"
+        }
+        super::array::INDEX_VARIABLE => {
+            "all jobs of the array would get one index, so give this variable the value `#pRoCiD#` \
+             and set `numbered`. In a listed job, the arguments and files have its own index too"
         }
         REQUEST_CPUS => {
             "a Slurm job needs the cores of its tasks, so submit it again with fewer tasks"

@@ -48,9 +48,14 @@ impl PathField {
 
 /// Records that the user gave the path in `field` as `written`.
 pub fn record_form(fixed: &mut Option<JobFixedPaths>, field: PathField, written: &str) {
-    if written.starts_with('/') || written.starts_with("file:///") {
+    if is_absolute(written) {
         field.add_to(fixed.get_or_insert_default());
     }
+}
+
+/// Whether a path or a `file://` URL is absolute.
+pub(super) fn is_absolute(written: &str) -> bool {
+    written.starts_with('/') || written.starts_with("file:///")
 }
 
 fn fixed_fields(fixed: &JobFixedPaths) -> BTreeSet<PathField> {
@@ -83,7 +88,18 @@ pub(crate) fn resolve(current: &mut JobSpec, changes: &mut JobSpec) {
     let old = format!("{}/", current.initial_dir().trim_end_matches('/'));
     let new = changes.initial_dir.as_deref().unwrap_or(&old);
     let new = format!("{}/", new.trim_end_matches('/'));
-    let mut fixed = fixed_fields(&current.fixed_paths.take().unwrap_or_default());
+    let before = current.fixed_paths.take().unwrap_or_default();
+    let mut fixed = fixed_fields(&before);
+    if !before.output_destination() {
+        current
+            .fixed_paths
+            .get_or_insert_default()
+            .output_destination = Some(false);
+        if let Some(path) = (current.output_destination.as_mut()).filter(|it| it.starts_with(&old))
+        {
+            path.replace_range(..old.len(), &new);
+        }
+    }
     for (field, path) in paths(current).filter(|_| new != old) {
         if path.starts_with(&old) && !fixed.contains(&field) {
             path.replace_range(..old.len(), &new);

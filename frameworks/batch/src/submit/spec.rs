@@ -111,6 +111,22 @@ fields! {
     55 fixed_paths,
 }
 
+/// Exchanges the editable fields that a run keeps from its launch on.
+pub(crate) fn swap_program_and_files(a: &mut JobSpec, b: &mut JobSpec) {
+    macro_rules! swap {
+        ($($field:ident)*) => { $(std::mem::swap(&mut a.$field, &mut b.$field);)* };
+    }
+    swap!(executable arguments environment initial_dir input output error);
+    swap!(transfer_input transfer_output output_remaps output_destination);
+}
+
+/// Only the fields of [`swap_program_and_files`].
+pub(crate) fn program_and_files(spec: &JobSpec) -> JobSpec {
+    let mut part = JobSpec::default();
+    swap_program_and_files(&mut part, &mut spec.clone());
+    part
+}
+
 /// The placeholder for a job's proc number, used when many jobs differ in nothing else.
 pub const PROC_PLACEHOLDER: &str = "#pRoCiD#";
 /// The placeholder for `$(Node)` until the nodes of a parallel job start, as in HTCondor.
