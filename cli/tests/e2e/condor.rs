@@ -167,6 +167,8 @@ fn an_edit_says_so_if_the_name_of_an_option_is_only_a_custom_attribute() {
         ("1 Dependencies", true),
         ("1 Output", true),
         ("1 initialdir", true),
+        ("1 TransferInputFiles", true),
+        ("1 JobBatchName", false),
         ("1 Colour", false),
         ("2 TimeLimit", false),
     ] {
@@ -253,6 +255,55 @@ fn a_run_keeps_its_program_and_files_through_an_edit_and_a_restart_of_the_queue(
         .run("condor_history 1 -af ProcId Args | sort | sed \"s|$PWD ||\"")
         .ok();
     assert_eq!(commands, "0 old\n1 old\n2 new\n");
+}
+
+#[test]
+fn an_edit_warns_if_it_may_lose_a_file_or_leave_an_old_one_in_use() {
+    let pool = CondorTestPool::start("cpus:4;mem:2048");
+    let job = "executable = /bin/sleep\narguments = 600\ntransfer_input_files = in\n";
+    pool.write(
+        "held.sub",
+        &format!("{job}hold = true\noutput = out.$(Process)\nqueue 2\n"),
+    );
+    pool.write(
+        "saving.sub",
+        &format!("{job}when_to_transfer_output = ON_EXIT_OR_EVICT\nqueue\n"),
+    );
+    pool.run("touch in && condor_submit held.sub && condor_submit saving.sub")
+        .ok();
+    pool.until("condor_q 2 -af JobStatus", "2\n");
+    let check = |job, name, value, expected: &str| {
+        let edited = pool.run(&format!(r#"condor_qedit {job} {name} "\"{value}\"""#));
+        let notes = Vec::from_iter(edited.stderr.lines());
+        assert_eq!(
+            notes.len(),
+            usize::from(!expected.is_empty()),
+            "{name} {value}: {notes:?}"
+        );
+        assert!(notes.iter().all(|it| it.contains(expected)), "{notes:?}");
+        edited.ok();
+    };
+    check("1", "Out", "same", "1.0 and 1.1 now both write");
+    check("1", "Out", "own.#pRoCiD#", "");
+    check("1", "Err", "same", "now both write");
+    check("1", "TransferOutputRemaps", "a = same", "now both write");
+    check("1", "Iwd", "$PWD/first", "");
+    check(
+        "1",
+        "TransferInput",
+        "$(condor_q 1.0 -af TransferInput)",
+        "",
+    );
+    check(
+        "1",
+        "Iwd",
+        "$PWD/second",
+        "first/in, which was given as an absolute path",
+    );
+    check("2", "TransferInput", "held.sub", "resumes with the files");
+    pool.run("condor_hold 2").ok();
+    pool.until("condor_q 2 -af NumCkpts", "1\n");
+    check("2", "Iwd", "$PWD/first", "resumes with the files");
 }
 
 #[test]

@@ -450,6 +450,14 @@ class JobOptions(unittest.TestCase):
         self.assertEqual([it.environment.items[0].value for it in listed], ["4", "5"])
         self.assertRaisesRegex(grpc.RpcError, "ALLOT_ARRAY_INDEX", self.submit, array("4"), [{"count": 2}])
 
+    def test_an_edit_has_warnings_and_cannot_empty_a_required_field(self):
+        selection = {"clusters": [self.submit({}, [{"count": 2}])]}
+        for changes, n_notes in [({"output": "same"}, 1), ({"output": "own.#pRoCiD#", "numbered": True}, 0)]:
+            request = self.batch.EditJobsRequest(selection=selection, changes=changes)
+            self.assertEqual(len(self.queue.EditJobs(request, timeout=TIMEOUT).notes), n_notes)
+        for field in ["executable", "initial_dir"]:
+            self.assertRaisesRegex(grpc.RpcError, "a job has no", self.edit, selection, {field: ""})
+
     def test_a_misspelt_policy_is_rejected(self):
         selection = {"clusters": [self.submit({}, [{"count": 1}])]}
         for name in ["OnExitHold", "PeriodicRemove", "LeaveJobInQueue", "DeferralTime", "TimeLimit"]:

@@ -11,7 +11,7 @@ use allotment_proto::internal::allot::{
 
 use super::args::{CondorArgs, OptionArity};
 use super::job_filter::{JobFilter, for_each_page, last_finished, left_in_queue};
-use super::{CondorPool, Tool, edit_notes};
+use super::{CondorPool, Tool};
 use crate::internal::client::QueueCalls as _;
 use crate::internal::client::{BatchClientError, BatchConnection, CommandOutput, parse};
 use crate::internal::submit::edit;
@@ -231,7 +231,7 @@ impl JobActionRun {
                     .into();
                 Ok(tonic::Response::new(JobActionResponse {
                     changed,
-                    unchanged: 0,
+                    ..JobActionResponse::default()
                 }))
             }
             (Some(changes), _) => {
@@ -271,13 +271,14 @@ impl JobActionRun {
         let done = match answer {
             Ok(answer) => {
                 let answer = answer.into_inner();
+                answer.notes.iter().for_each(|note| output.note(note));
                 matched = answer.changed + answer.unchanged;
                 // An edit also succeeds if the jobs already had the value.
                 answer.changed > 0 || (self.changes.is_some() && answer.unchanged > 0)
             }
             // A removed job leaves the queue immediately, so `-forcex` has nothing left to do.
             Err(status) if status.code() == tonic::Code::NotFound => {
-                self.is_forced && last_finished(batch, selection.clone()).await?.is_some()
+                self.is_forced && last_finished(batch, selection).await?.is_some()
             }
             Err(status) => return Err(batch.call_error(&status)),
         };
@@ -285,9 +286,6 @@ impl JobActionRun {
             self.all_done = false;
             output.error_bytes(failure.as_bytes());
             return Ok(());
-        }
-        if let Some(changes) = &self.changes {
-            edit_notes::print(batch, output, selection, changes).await?;
         }
         if matches!(self.tool, Tool::Qedit | Tool::Prio) {
             return self.names.iter().try_for_each(|name| {

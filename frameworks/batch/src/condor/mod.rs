@@ -10,8 +10,7 @@
 //!   DAGs.
 //! - `event_log`: the reader behind `wait`, `watch` (`condor_watch_q`) and `userlog`; `log_state`:
 //!   job status from events.
-//! - `job_actions`: `condor_rm`, `_hold`, `_release`, `_vacate_job`, `_prio`, `_qedit`;
-//!   `edit_notes`: edits that do less than they seem to.
+//! - `job_actions`: `condor_rm`, `_hold`, `_release`, `_vacate_job`, `_prio`, `_qedit`.
 //! - `submit`, `interactive`: `condor_submit`; `dag`: `condor_submit_dag`; `wait`: `condor_wait`.
 //! - `config_val`: `condor_config_val`; `classad_eval`; `chirp`: `condor_chirp`.
 //!
@@ -24,7 +23,6 @@ mod classad_eval;
 mod config_val;
 mod dag;
 mod dags;
-mod edit_notes;
 mod event_log;
 mod history;
 mod interactive;

@@ -127,6 +127,9 @@ impl QueueCore {
             {
                 return Err(invalid_option(name));
             }
+            if changes.executable.as_deref() == Some("") && cluster.template.container.is_none() {
+                return Err(JobSpecError::NoExecutable.into());
+            }
             let is_whole = whole.contains(&id)
                 || self.unmaterialized(id).is_empty()
                     && self.jobs_of(id).all(|key| keys.contains(&key));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use allotment_proto::internal::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
 use prost::Message as _;
 
-use super::error::InvalidQueueRequest;
+use super::error::{InvalidQueueRequest, JobSpecError};
 use super::event_log::JobLogEvent;
 use super::job::{BatchJobState, JobCluster, JobKey};
 use super::submit::{check_length, check_spec};
@@ -107,7 +107,12 @@ pub(super) fn edited_job(
 
 /// Validates changes, and converts attributes such as `Args` to the corresponding fields.
 pub(super) fn validate_changes(changes: JobSpec) -> Result<JobSpec, InvalidQueueRequest> {
-    let changes = edit::resolve_attributes(changes)?;
+    let mut changes = edit::resolve_attributes(changes)?;
+    // An edit is always numbered.
+    changes.numbered.take_if(|it| *it);
+    if changes.initial_dir.as_deref() == Some("") {
+        return Err(JobSpecError::NoInitialDirectory.into());
+    }
     let uneditable = JobSpec {
         executable: None,
         arguments: None,
@@ -216,7 +221,7 @@ impl QueueCore {
 
     /// The attribute `ArrayThrottle` is the option if a selected cluster is an array or has a throttle.
     /// For other jobs it is a custom attribute.
-    fn resolve_throttle(&self, keys: &BTreeSet<JobKey>, changes: &mut JobSpec) {
+    pub(super) fn resolve_throttle(&self, keys: &BTreeSet<JobKey>, changes: &mut JobSpec) {
         let Some(attributes) = &mut changes.attributes else {
             return;
         };
@@ -248,7 +253,8 @@ impl QueueCore {
             return false;
         }
         let edits = spec::difference(&cluster.spec(key.proc), edited).unwrap_or_default();
-        let before = spec::program_and_files(job.edits.as_deref().unwrap_or(&JobSpec::default()));
+        let before = job.edits.as_deref().map(spec::program_and_files);
+        let before = before.unwrap_or_default();
         let has_run = job.running().is_some() || job.last_run.is_some();
         let launched_with =
             (source == EditSource::User && has_run && before != spec::program_and_files(&edits))

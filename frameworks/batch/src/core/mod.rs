@@ -19,7 +19,7 @@
 //!   Java universe.
 //! - [`factory`]: late materialization; `edits`: changes to submitted jobs; [`chirp`]: changes by
 //!   the job itself; `time_limits`: changes that reach a run; `edit_effect`: changes that a job
-//!   would ignore.
+//!   would ignore; `edit_notes`: changes that need a warning.
 //! - [`eviction`]: evictions that wait for the run to end; [`usage`]: resource usage of running
 //!   jobs.
 //! - `stated_lines`: the summary of a deep queue; `eligibility`: the agents that jobs may use.
@@ -61,6 +61,7 @@ pub(crate) mod deferral;
 mod demand;
 mod dependencies;
 mod edit_effect;
+mod edit_notes;
 pub(crate) mod edits;
 mod eligibility;
 mod error;

@@ -337,6 +337,7 @@ impl QueueServer {
                 Ok(Response::new(allot::JobActionResponse {
                     changed,
                     unchanged,
+                    notes: Vec::new(),
                 }))
             }
             _ => Err(Status::internal("unexpected response from the queue")),
@@ -627,13 +628,22 @@ impl Batch for QueueServer {
             return self.relocate(&caller, request.selection, relocation).await;
         }
         let selection = self.own_selection(&caller, request.selection).await?;
-        if let Some(text) = time_limits::requested(&request.changes) {
-            return self
-                .edit_time_limit(&caller, selection, (request.changes, &text))
-                .await;
-        }
-        self.change_jobs(QueueRequest::Edit(selection, Box::new(request.changes)))
-            .await
+        let (selected, changes) = (selection.clone(), request.changes.clone());
+        let notes = self
+            .inspect(move |core| core.edit_notes(&selected, changes))
+            .await?;
+        let mut response = match time_limits::requested(&request.changes) {
+            Some(text) => {
+                self.edit_time_limit(&caller, selection, (request.changes, &text))
+                    .await?
+            }
+            None => {
+                self.change_jobs(QueueRequest::Edit(selection, Box::new(request.changes)))
+                    .await?
+            }
+        };
+        response.get_mut().notes = notes;
+        Ok(response)
     }
 
     async fn list_accounts(

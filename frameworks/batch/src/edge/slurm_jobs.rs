@@ -162,6 +162,7 @@ impl QueueServer {
         Ok(JobActionResponse {
             changed,
             unchanged: n_jobs - changed,
+            notes: Vec::new(),
         })
     }
 

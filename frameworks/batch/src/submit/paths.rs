@@ -69,7 +69,8 @@ fn fixed_fields(fixed: &JobFixedPaths) -> BTreeSet<PathField> {
     (inputs.chain(remaps).chain(single.into_iter().flatten())).collect()
 }
 
-fn paths(spec: &mut JobSpec) -> impl Iterator<Item = (PathField, &mut String)> {
+/// The paths of a description that may follow its initial directory.
+pub(crate) fn paths(spec: &mut JobSpec) -> impl Iterator<Item = (PathField, &mut String)> {
     let single = [
         Some(PathField::Input).zip(spec.input.as_mut()),
         Some(PathField::Output).zip(spec.output.as_mut()),
