@@ -285,8 +285,19 @@ fn an_edit_warns_if_it_may_lose_a_file_or_leave_an_old_one_in_use() {
     };
     check("1", "Out", "same", "1.0 and 1.1 now both write");
     check("1", "Out", "own.#pRoCiD#", "");
-    check("1", "Err", "same", "now both write");
-    check("1", "TransferOutputRemaps", "a = same", "now both write");
+    check("1.1", "Out", "own.0", "now both write");
+    check("1.1", "Out", "own.1", "");
+    check("1", "TransferOutput", "result", "now both write");
+    check("1", "TransferOutput", "result.#pRoCiD#", "");
+    check("1.0", "Iwd", "$PWD/apart", "");
+    check("1", "Iwd", "$PWD", "now both write into");
+    pool.write(
+        "late.sub",
+        &format!("{job}requirements = false\nmax_materialize = 1\nqueue 3\n"),
+    );
+    pool.run("condor_submit late.sub").ok();
+    pool.until("condor_q 3 -af ProcId", "0\n");
+    check("3", "Out", "same", "3.0 and 3.1 now both write");
     check("1", "Iwd", "$PWD/first", "");
     check(
         "1",
@@ -300,10 +311,46 @@ fn an_edit_warns_if_it_may_lose_a_file_or_leave_an_old_one_in_use() {
         "$PWD/second",
         "first/in, which was given as an absolute path",
     );
+    check("1", "Err", "same", "now both write");
+    check(
+        "1",
+        "TransferOutputRemaps",
+        "a = remapped",
+        "now both write",
+    );
     check("2", "TransferInput", "held.sub", "resumes with the files");
     pool.run("condor_hold 2").ok();
     pool.until("condor_q 2 -af NumCkpts", "1\n");
     check("2", "Iwd", "$PWD/first", "resumes with the files");
+}
+
+#[test]
+fn a_node_of_a_dag_fails_at_its_time_limit_even_if_it_exits_with_0() {
+    let pool = CondorTestPool::start("cpus:4;mem:2048");
+    let program = env!("CARGO_BIN_EXE_allot");
+    pool.script(
+        "a.sh",
+        "trap 'exit 0' TERM; touch started; sleep 600 & wait",
+    );
+    pool.write("a.sub", "executable = a.sh\nqueue\n");
+    pool.write("b.sub", "executable = /bin/touch\narguments = ran\nqueue\n");
+    pool.write("w.dag", "JOB A a.sub\nJOB B b.sub\nPARENT A CHILD B\n");
+    pool.run("condor_submit_dag w.dag").ok();
+    pool.until("ls", "started");
+    // An edit adds the option to all selected jobs if one of them has it.
+    pool.run(&format!(
+        "{program} job run --time 1h --dependency afterany:1 --workdir . -- /bin/true"
+    ))
+    .ok();
+    pool.run("condor_qedit -constraint 'ClusterId > 1' TimeLimit 1")
+        .ok();
+    pool.until("condor_history 1 -af ExitCode", "\n");
+    assert_eq!(pool.run("condor_history 2 -af ExitCode").ok(), "0\n");
+    assert_eq!(
+        pool.run("condor_history 1 -af ExitCode; ls | grep -cx ran || true")
+            .ok(),
+        "1\n0\n"
+    );
 }
 
 #[test]

@@ -7,11 +7,16 @@ use allotment_proto::internal::allot::{JobSelection, JobSpec};
 
 use super::QueueCore;
 use super::edits::{edited_job, validate_changes};
-use super::job::{BatchJob, JobKey};
+use super::job::{BatchJob, JobCluster, JobKey};
+use super::launch::base_name;
 use crate::internal::job_options::{self, TIME_LIMIT};
 use crate::internal::submit::commands::{self, SubmitCommandSupport};
-use crate::internal::submit::paths::{self, PathField};
+use crate::internal::submit::paths;
 use crate::internal::submit::spec::{self, PROC_PLACEHOLDER};
+
+/// An edited job is compared with this many job numbers on either side. With its whole cluster,
+/// editing each job in turn would take quadratic time.
+const NEIGHBOURS: u32 = 100;
 
 /// Whether `name` is a command of submit files, with or without its underscores.
 fn is_command(name: &str) -> bool {
@@ -36,8 +41,38 @@ struct FileNotes {
     saved: Option<String>,
     stays: Option<String>,
     shared: Option<String>,
-    /// For each new destination, the first job that has it and what that had before.
-    destinations: BTreeMap<String, (JobKey, String)>,
+    /// For each destination, the first job that has it, and whether the edit gave it to that job.
+    files: BTreeMap<String, (JobKey, bool)>,
+    /// For each initial directory, the first job that has it, and its directory before the edit.
+    directories: BTreeMap<String, (JobKey, String)>,
+}
+
+/// The files that a job writes, as far as its description names them.
+fn destinations(spec: &JobSpec) -> BTreeSet<String> {
+    let remaps = spec.output_remaps.iter().flat_map(|it| &it.items);
+    let remapped = BTreeSet::from_iter(remaps.clone().map(|it| &it.name));
+    let directory = spec
+        .output_destination
+        .as_deref()
+        .unwrap_or_else(|| spec.initial_dir());
+    let named = spec.transfer_output.iter().flat_map(|it| &it.items);
+    let named = named
+        .filter(|it| !remapped.contains(it) && !it.ends_with('/'))
+        .map(|name| {
+            let name = if spec.preserve_paths() {
+                name
+            } else {
+                base_name(name)
+            };
+            format!("{}/{name}", directory.trim_end_matches('/'))
+        });
+    let others = spec
+        .output
+        .iter()
+        .chain(&spec.error)
+        .chain(remaps.map(|it| &it.value));
+    let others = others.filter(|it| !it.is_empty() && *it != "/dev/null");
+    named.chain(others.cloned()).collect()
 }
 
 impl FileNotes {
@@ -66,29 +101,44 @@ impl FileNotes {
         let [left, entered] =
             [&old, &new].map(|it| format!("{}/", it.initial_dir().trim_end_matches('/')));
         let before = BTreeMap::from_iter(paths::paths(&mut old));
-        for (field, path) in paths::paths(&mut new).filter(|(_, path)| !path.is_empty()) {
-            let previous = before.get(&field).map_or("", |it| it.as_str());
-            if previous == path && left != entered && path.starts_with(&left) {
-                self.stays.get_or_insert_with(|| {
-                    format!(
-                        "job {key} still uses {path}, which was given as an absolute path; to use the \
-                         new directory, set it again as a relative one"
-                    )
-                });
-            }
-            if previous == path || matches!(field, PathField::Input | PathField::TransferInput(_)) {
-                continue;
-            }
-            let first = self.destinations.entry(path.clone());
-            let (other, its_previous) = first.or_insert_with(|| (key, previous.to_owned()));
-            if *other != key && (previous.is_empty() || its_previous != previous) {
+        let mut staying = paths::paths(&mut new).filter(|(field, path)| {
+            left != entered && path.starts_with(&left) && before.get(field) == Some(path)
+        });
+        if let Some((_, path)) = staying.next() {
+            self.stays.get_or_insert_with(|| {
+                format!(
+                    "job {key} still uses {path}, which was given as an absolute path; to use the \
+                     new directory, set it again as a relative one"
+                )
+            });
+        }
+    }
+
+    /// Compares where a job writes with where the earlier ones do.
+    fn add_destinations(&mut self, key: JobKey, old: &JobSpec, new: &JobSpec) {
+        let before = destinations(old);
+        for path in destinations(new) {
+            let is_new = !before.contains(&path);
+            let (other, is_new_to_it) = *self.files.entry(path.clone()).or_insert((key, is_new));
+            if other != key && (is_new || is_new_to_it) {
                 self.shared.get_or_insert_with(|| {
                     format!(
-                        "jobs {other} and {key} now both write {path}; edit each job, or put \
-                         {PROC_PLACEHOLDER} into the name, which stands for the job's number"
+                        "jobs {other} and {key} now both write {path}; give each its own name, for \
+                         example with {PROC_PLACEHOLDER}, which stands for the job's number"
                     )
                 });
             }
+        }
+        let (left, entered) = (old.initial_dir(), new.initial_dir().trim_end_matches('/'));
+        let first = self.directories.entry(entered.to_owned());
+        let (other, its_left) = first.or_insert_with(|| (key, left.to_owned()));
+        if its_left.trim_end_matches('/') != left.trim_end_matches('/') {
+            self.shared.get_or_insert_with(|| {
+                format!(
+                    "jobs {other} and {key} now both write into {entered}, where files of the same \
+                     name overwrite each other; if they have such files, keep their directories apart"
+                )
+            });
         }
     }
 }
@@ -103,7 +153,9 @@ impl QueueCore {
         self.resolve_throttle(&keys, &mut changes);
         let attributes = changes.attributes.iter().flat_map(|list| &list.items);
         let notes = attributes.filter_map(|it| self.attribute_note(selection, &it.name));
-        notes.chain(self.file_notes(&keys, &changes)).collect()
+        let names_files = spec::program_and_files(&changes) != JobSpec::default();
+        let of_files = names_files.then(|| self.file_notes(selection, &keys, &changes));
+        notes.chain(of_files.into_iter().flatten()).collect()
     }
 
     fn attribute_note(&self, selection: &JobSelection, name: &str) -> Option<String> {
@@ -122,17 +174,57 @@ impl QueueCore {
         })
     }
 
+    /// The description of a job of a cluster in the queue. For a finished one, it lacks the edits.
+    fn latest_spec(&self, key: JobKey, cluster: &JobCluster) -> JobSpec {
+        if let Some(job) = self.jobs.get(&key) {
+            return job.spec(key, cluster);
+        }
+        let is_pending = self.unmaterialized(key.cluster).contains(&key.proc);
+        let edits = is_pending.then(|| self.pending_edits(key.cluster, key.proc));
+        spec::overlay(
+            &cluster.spec(key.proc),
+            &edits.flatten().unwrap_or_default(),
+        )
+    }
+
+    /// The jobs of `keys`, and the [`NEIGHBOURS`] of each.
+    fn with_neighbours(&self, keys: &BTreeSet<JobKey>) -> Vec<(JobKey, &JobCluster)> {
+        let (mut all, mut next) = (
+            Vec::new(),
+            JobKey {
+                cluster: 0,
+                proc: 0,
+            },
+        );
+        for (key, cluster) in keys
+            .iter()
+            .filter_map(|it| Some((*it, self.clusters.get(&it.cluster)?)))
+        {
+            let at = |proc| JobKey { proc, ..key };
+            let first = next.max(at(key.proc.saturating_sub(NEIGHBOURS)));
+            next = at(key.proc.saturating_add(NEIGHBOURS + 1));
+            let procs = (first.proc..next.proc).filter(|proc| cluster.has_proc(*proc));
+            all.extend(procs.map(|proc| (at(proc), cluster)));
+        }
+        all
+    }
+
     fn file_notes(
         &self,
+        selection: &JobSelection,
         keys: &BTreeSet<JobKey>,
         changes: &JobSpec,
     ) -> impl Iterator<Item = String> {
         let mut notes = FileNotes::default();
-        let names_files = spec::program_and_files(changes) != JobSpec::default();
-        for key in keys.iter().copied().take_while(|_| names_files) {
-            if let Some((job, cluster)) = self.jobs.get(&key).zip(self.clusters.get(&key.cluster)) {
-                let old = job.spec(key, cluster);
-                let new = edited_job(cluster, key.proc, &old, changes);
+        let whole = BTreeSet::from_iter(self.whole_clusters(selection));
+        for (key, cluster) in self.with_neighbours(keys) {
+            let old = self.latest_spec(key, cluster);
+            let is_edited = keys.contains(&key)
+                || whole.contains(&key.cluster)
+                    && self.unmaterialized(key.cluster).contains(&key.proc);
+            let new = is_edited.then(|| edited_job(cluster, key.proc, &old, changes));
+            notes.add_destinations(key, &old, new.as_ref().unwrap_or(&old));
+            if let Some((job, new)) = self.jobs.get(&key).zip(new) {
                 notes.add(key, job, old, new);
             }
         }

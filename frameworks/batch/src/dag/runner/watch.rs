@@ -283,6 +283,9 @@ impl DagRunner<'_> {
 fn exit_value(job: &JobView) -> i32 {
     if job.state == "removed" {
         REMOVED
+    } else if job.exit_code == Some(0) && !job.success() && job.reason.is_some() {
+        // It was stopped at its time limit, and has only handled the signal.
+        -nix::libc::SIGTERM
     } else {
         let code = job.exit_code.unwrap_or_else(|| i32::from(!job.success()));
         job.exit_signal.map_or(code, |signal| -signal)
