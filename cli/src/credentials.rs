@@ -217,6 +217,13 @@ impl JoinArgs {
                 name: hosts.first().cloned(),
                 hosts: hosts.clone(),
             };
+            if is_of_user(&file) {
+                output::note(&format!(
+                    "this component runs as the user in {}, and not with the token; to join, unset \
+                     ALLOT_CREDENTIALS and omit --credentials",
+                    file.display()
+                ));
+            }
             if file.exists() {
                 rejoin(&file, invitation, enrollment).await?;
             } else {
@@ -253,10 +260,14 @@ impl JoinArgs {
     }
 }
 
+fn is_of_user(file: &Path) -> bool {
+    let identity = Material::read(file).ok().and_then(|it| it.identity());
+    identity.is_some_and(|it| it.kind == PrincipalKind::User)
+}
+
 /// Blocks. A component that runs with a user's credentials makes no copy of that user's key.
 fn repair(file: &Path) {
-    let identity = Material::read(file).ok().and_then(|it| it.identity());
-    if identity.is_some_and(|it| it.kind == PrincipalKind::User) {
+    if is_of_user(file) {
         return;
     }
     match allotment_client::disk::repair_credentials(file) {

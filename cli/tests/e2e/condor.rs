@@ -311,6 +311,12 @@ fn an_edit_warns_if_it_may_lose_a_file_or_leave_an_old_one_in_use() {
         "$PWD/second",
         "first/in, which was given as an absolute path",
     );
+    check(
+        "1",
+        "TransferInput",
+        "a/x, b/x",
+        "several inputs are named x",
+    );
     check("1", "Err", "same", "now both write");
     check(
         "1",
@@ -351,6 +357,61 @@ fn a_node_of_a_dag_fails_at_its_time_limit_even_if_it_exits_with_0() {
             .ok(),
         "1\n0\n"
     );
+}
+
+#[test]
+fn a_submission_warns_of_files_that_would_replace_each_other() {
+    let pool = CondorTestPool::start("cpus:4;mem:2048");
+    pool.run("mkdir a b && touch a/x b/x").ok();
+    for (lines, expected) in [
+        (
+            "transfer_input_files = a/x, b/x",
+            "several inputs are named x",
+        ),
+        (
+            "transfer_input_files = a/x, b/x\npreserve_relative_paths = true",
+            "",
+        ),
+        ("transfer_input_files = a/, b/, a/x, a/x", ""),
+        ("transfer_output_files = a/r, b/r", "several outputs go to"),
+        (
+            "transfer_output_files = a/r, b/r\npreserve_relative_paths = true",
+            "",
+        ),
+        (
+            "transfer_output_remaps = \"r = z; s = z\"",
+            "several outputs go to",
+        ),
+        (
+            "transfer_output_remaps = \"r = z\"\nshould_transfer_files = NO",
+            "r is not remapped",
+        ),
+        (
+            "output = r\ntransfer_output_files = r",
+            "several outputs go to",
+        ),
+        ("output = both\nerror = both", ""),
+        ("output = o\nqueue", "several jobs write"),
+        ("output = o.$(Process)\nlog = log\nqueue", ""),
+        ("output = o.$(Process)\nqueue 1500", ""),
+        ("output = $(F)\nqueue F from seq 1500 |\noutput = last", ""),
+    ] {
+        pool.write(
+            "job.sub",
+            &format!("executable = /bin/true\nhold = true\n{lines}\nqueue\n"),
+        );
+        let submitted = pool.run("condor_submit job.sub");
+        assert_eq!(
+            submitted.stderr.is_empty(),
+            expected.is_empty(),
+            "{lines}: {submitted:?}"
+        );
+        assert!(
+            submitted.stderr.contains(expected),
+            "{lines}: {submitted:?}"
+        );
+        submitted.ok();
+    }
 }
 
 #[test]

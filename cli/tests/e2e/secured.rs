@@ -325,6 +325,19 @@ fn an_unsecured_cluster_is_secured_with_its_tasks() {
 }
 
 #[test]
+fn a_component_says_so_if_a_users_credentials_replace_its_token() {
+    let mut cluster = SecuredTestCluster::start();
+    let token = cluster.token(&["token", "add", "program", "services"]);
+    let admin = cluster.admin();
+    cluster.start_component(
+        "services",
+        &["--join", &token, "--credentials", text(&admin)],
+    );
+    let printed = cluster.others[0].stderr();
+    assert!(printed.contains("unset ALLOT_CREDENTIALS"), "{printed}");
+}
+
+#[test]
 fn masters_join_by_token_and_the_ca_rotates_under_load() {
     let mut cluster = SecuredTestCluster::start();
     for at in [1, 2] {

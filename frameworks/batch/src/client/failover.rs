@@ -267,7 +267,9 @@ impl PreparedSubmission {
                         first.cluster
                     ));
                 }
-                Ok(response.into_inner().clusters)
+                let response = response.into_inner();
+                response.notes.iter().for_each(|note| output.note(note));
+                Ok(response.clusters)
             }
             Err(status) if status.code() == Code::AlreadyExists => Ok(self.submitted()),
             Err(status) => {

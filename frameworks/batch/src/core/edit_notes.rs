@@ -7,8 +7,8 @@ use allotment_proto::internal::allot::{JobSelection, JobSpec};
 
 use super::QueueCore;
 use super::edits::{edited_job, validate_changes};
+use super::file_names::{destinations, job_note};
 use super::job::{BatchJob, JobCluster, JobKey};
-use super::launch::base_name;
 use crate::internal::job_options::{self, TIME_LIMIT};
 use crate::internal::submit::commands::{self, SubmitCommandSupport};
 use crate::internal::submit::paths;
@@ -37,6 +37,7 @@ fn is_command(name: &str) -> bool {
 /// The first case of each kind among the edited jobs.
 #[derive(Debug, Default)]
 struct FileNotes {
+    own: Option<String>,
     running: Option<String>,
     saved: Option<String>,
     stays: Option<String>,
@@ -47,39 +48,13 @@ struct FileNotes {
     directories: BTreeMap<String, (JobKey, String)>,
 }
 
-/// The files that a job writes, as far as its description names them.
-fn destinations(spec: &JobSpec) -> BTreeSet<String> {
-    let remaps = spec.output_remaps.iter().flat_map(|it| &it.items);
-    let remapped = BTreeSet::from_iter(remaps.clone().map(|it| &it.name));
-    let directory = spec
-        .output_destination
-        .as_deref()
-        .unwrap_or_else(|| spec.initial_dir());
-    let named = spec.transfer_output.iter().flat_map(|it| &it.items);
-    let named = named
-        .filter(|it| !remapped.contains(it) && !it.ends_with('/'))
-        .map(|name| {
-            let name = if spec.preserve_paths() {
-                name
-            } else {
-                base_name(name)
-            };
-            format!("{}/{name}", directory.trim_end_matches('/'))
-        });
-    let others = spec
-        .output
-        .iter()
-        .chain(&spec.error)
-        .chain(remaps.map(|it| &it.value));
-    let others = others.filter(|it| !it.is_empty() && *it != "/dev/null");
-    named.chain(others.cloned()).collect()
-}
-
 impl FileNotes {
     fn add(&mut self, key: JobKey, job: &BatchJob, mut old: JobSpec, mut new: JobSpec) {
         if spec::program_and_files(&old) == spec::program_and_files(&new) {
             return;
         }
+        self.own = (self.own.take())
+            .or_else(|| job_note(&new).filter(|it| Some(it) != job_note(&old).as_ref()));
         let may_save = job.running().is_some()
             && (old.output_on_evict() || old.checkpoint_exit_code.is_some());
         if job.checkpoints > 0 || may_save {
@@ -116,7 +91,7 @@ impl FileNotes {
 
     /// Compares where a job writes with where the earlier ones do.
     fn add_destinations(&mut self, key: JobKey, old: &JobSpec, new: &JobSpec) {
-        let before = destinations(old);
+        let before = BTreeSet::from_iter(destinations(old));
         for path in destinations(new) {
             let is_new = !before.contains(&path);
             let (other, is_new_to_it) = *self.files.entry(path.clone()).or_insert((key, is_new));
@@ -228,8 +203,14 @@ impl QueueCore {
                 notes.add(key, job, old, new);
             }
         }
-        [notes.saved, notes.shared, notes.stays, notes.running]
-            .into_iter()
-            .flatten()
+        [
+            notes.saved,
+            notes.own,
+            notes.shared,
+            notes.stays,
+            notes.running,
+        ]
+        .into_iter()
+        .flatten()
     }
 }

@@ -36,6 +36,7 @@
 //! - `jobs`: all unfinished jobs; `offer_remainder`: the remaining resources of an offer.
 //! - `gang`: collecting offers for a parallel job; `racks`: where its nodes go; `layouts`: their
 //!   sizes; `nodes`: their lifecycle.
+//! - `file_names`: warnings of files that would replace each other.
 //! - [`output_transfer`]: which output is transferred; [`plugins`]: URLs; [`checkpoints`];
 //!   [`spool`]: files in the queue's own directory, and the permissions used for other files.
 //! - [`submit_machine`]: the machine with a cluster's files; [`remote_files`]: jobs that wait for it;
@@ -68,6 +69,7 @@ mod error;
 pub mod event_log;
 pub mod eviction;
 pub mod factory;
+pub(crate) mod file_names;
 pub mod framework;
 mod gang;
 pub mod handover;

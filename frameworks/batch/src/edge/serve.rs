@@ -23,6 +23,7 @@ use super::transfer::SandboxAccess;
 use super::waiters::{WaitSelectionCounts, Waiters};
 use super::{QueueRequest, output_paths, spool_dir, submit_machines, time_limits};
 use crate::edge::spool::InputFileServer;
+use crate::internal::core::file_names::submission_notes;
 use crate::internal::core::job::JobKey;
 use crate::internal::core::outside_machine::is_spooled_automatically;
 use crate::internal::core::remote_files::FileLocation;
@@ -42,6 +43,8 @@ use crate::wire::batch_server::Batch;
 const PAGE_MAX: usize = 2000;
 /// The number of events by which a slow waiter may lag behind.
 const WAIT_LAG_MAX: usize = 1024;
+/// The most warnings for one submission.
+const NOTES_MAX: usize = 10;
 /// The state that request handlers share.
 #[derive(Clone)]
 pub(crate) struct QueueServer {
@@ -249,6 +252,13 @@ impl QueueServer {
         let remote = locations.iter().find(|location| location.is_remote);
         let remote = remote.and_then(|location| location.machine.clone().map(Arc::new));
         let is_spooled = (request.clusters.iter()).any(|it| is_spooled_automatically(&it.template));
+        let notes = Vec::from_iter(
+            request
+                .clusters
+                .iter()
+                .flat_map(submission_notes)
+                .take(NOTES_MAX),
+        );
         let (request, failures) = self.resolve_dependencies(request).await?;
         // A submission is atomic, so its first cluster stands for all.
         let first = (request.clusters.first()).and_then(|it| Some((it.cluster?, it.owner.clone())));
@@ -266,7 +276,7 @@ impl QueueServer {
                     ..JobSelection::default()
                 };
                 auth.inspect(|auth| auth.about(permissions::describe_selection(&submitted)));
-                let mut response = Response::new(allot::SubmitJobsResponse { clusters });
+                let mut response = Response::new(allot::SubmitJobsResponse { clusters, notes });
                 let is_deferred = !self.await_events(Vec::from_iter(remote)).await;
                 for (header, is_set) in [
                     (DEFERRED_HEADER, is_deferred),
