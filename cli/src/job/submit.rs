@@ -206,6 +206,13 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
         );
     }
     if let Some(sent) = sent {
+        if args.dependency.is_some() {
+            output::note(
+                "the job gets the project as it is now, without the results of the jobs that it waits \
+                 for; to use those, submit it after `allot job wait`, or with --workdir on a shared \
+                 file system",
+            );
+        }
         let submitted_ns = (args.schedule.schedule.as_ref()).map_or(sent.submitted_ns, |_| 0);
         let project = JobProject::new(sent.snapshot.manifest.id(), submitted_ns, sent.grant.start);
         job.uris.push(project.to_uri());

@@ -200,10 +200,11 @@ fn an_edit_of_files_that_the_job_would_not_get_is_rejected() {
         "mkdir d && touch a b d/c && condor_submit -spool spooled.sub && condor_submit plain.sub",
     )
     .ok();
-    pool.run(&format!(
+    let project = pool.run(&format!(
         "{program} job run --dependency afterok:2 -- sh show.sh"
-    ))
-    .ok();
+    ));
+    assert!(project.stderr.contains("as it is now"), "{project:?}");
+    project.ok();
     for (job, name, value) in [
         (1, "TransferInput", "a, b"),
         (1, "In", "b"),
@@ -389,6 +390,16 @@ fn a_submission_warns_of_files_that_would_replace_each_other() {
         (
             "output = r\ntransfer_output_files = r",
             "several outputs go to",
+        ),
+        ("input = a/x\noutput = a/x", "both input and output"),
+        ("input = a/x\noutput = a/x\nshould_transfer_files = YES", ""),
+        (
+            "output = $(F)\nqueue F in (p q p)\noutput = last",
+            "several jobs write",
+        ),
+        (
+            "output = o\nqueue\nexecutable = /bin/false",
+            "several jobs write",
         ),
         ("output = both\nerror = both", ""),
         ("output = o\nqueue", "several jobs write"),

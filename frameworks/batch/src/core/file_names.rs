@@ -1,12 +1,16 @@
 //! Warns of the files of a job that would replace each other. HTCondor accepts such jobs too.
 
 use std::collections::BTreeSet;
+use std::iter::repeat_n;
 
 use allotment_proto::internal::allot::{ClusterSubmission, FileTransfer, JobSpec};
 
 use super::job::file_transfer;
 use super::launch::base_name;
 use crate::internal::submit::spec;
+
+/// Later jobs are not compared, so that a large submission takes no longer than a small one.
+const JOBS_COMPARED: usize = 20;
 
 /// The files that a job writes, as far as its description names them.
 pub(super) fn destinations(spec: &JobSpec) -> Vec<String> {
@@ -38,6 +42,17 @@ fn first_repeated<T: Ord + Copy>(mut items: impl Iterator<Item = T>) -> Option<T
 
 /// The warning for a job that would lose one of its own files.
 pub(super) fn job_note(spec: &JobSpec) -> Option<String> {
+    let input = spec.input();
+    if file_transfer(spec) != FileTransfer::Yes
+        && !input.is_empty()
+        && !input.starts_with("/dev/")
+        && [spec.output(), spec.error()].contains(&input)
+    {
+        return Some(format!(
+            "{input} is both input and output, so a job that runs in place empties it first; choose \
+             another output, or set should_transfer_files = YES"
+        ));
+    }
     if file_transfer(spec) == FileTransfer::No {
         let remap = spec.output_remaps.as_ref()?.items.first()?;
         return Some(format!(
@@ -60,29 +75,35 @@ pub(super) fn job_note(spec: &JobSpec) -> Option<String> {
     })
 }
 
-/// The warnings for a cluster. Its first two jobs stand for all, so the cost is that of one job.
-pub(crate) fn submission_notes(cluster: &ClusterSubmission) -> impl Iterator<Item = String> {
-    let ranges = cluster.procs.iter();
-    let changes = ranges.flat_map(|it| std::iter::repeat_n(it.changes.as_ref(), it.count as usize));
-    let mut jobs = (0..)
-        .zip(changes)
-        .map(|(proc, it)| spec::of_proc(&cluster.template, it, proc));
-    let first = jobs.next().unwrap_or_default();
-    let written = BTreeSet::from_iter(destinations(&first));
-    // The jobs of a table differ in their rows.
-    let second = (!written.is_empty() && cluster.tables.is_empty()).then(|| jobs.next());
-    let mut of_second = second
-        .flatten()
-        .iter()
-        .flat_map(destinations)
-        .collect::<Vec<_>>();
-    of_second.retain(|path| written.contains(path) && !path.contains("$$("));
-    let shared = of_second.first().map(|path| {
+/// The first warning of each kind for the first [`JOBS_COMPARED`] jobs of a submission.
+pub(crate) fn submission_notes(clusters: &[ClusterSubmission]) -> Vec<String> {
+    let jobs = clusters.iter().flat_map(|cluster| {
+        let ranges = cluster.procs.iter();
+        let changes = ranges.flat_map(|it| repeat_n(it.changes.as_ref(), it.count as usize));
+        // The other jobs of a table differ in their rows.
+        let n_known = cluster
+            .tables
+            .first()
+            .map_or(u32::MAX, |table| table.first.saturating_add(1));
+        (0..n_known)
+            .zip(changes)
+            .map(|(proc, it)| spec::of_proc(&cluster.template, it, proc))
+    });
+    let (mut own, mut shared, mut written) = (None, None, BTreeSet::new());
+    for job in jobs.take(JOBS_COMPARED) {
+        own = own.or_else(|| job_note(&job));
+        let mut paths = BTreeSet::from_iter(destinations(&job));
+        // A machine macro may differ between runs.
+        paths.retain(|path| !path.contains("$$("));
+        shared = shared.or_else(|| paths.iter().find(|it| written.contains(*it)).cloned());
+        written.extend(paths);
+    }
+    let shared = shared.map(|path| {
         format!(
-            "several jobs write {path}, and overwrite each other; put the job's number into the name: \
-             $(Process) in a submit file, %a with --array, or {} with `numbered` over gRPC",
+            "several jobs write {path}; unless it is a directory, put the job's number into the \
+             name: $(Process) in a submit file, %a with --array, or {} with `numbered` over gRPC",
             spec::PROC_PLACEHOLDER
         )
     });
-    job_note(&first).into_iter().chain(shared)
+    own.into_iter().chain(shared).collect()
 }

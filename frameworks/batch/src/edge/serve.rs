@@ -43,8 +43,6 @@ use crate::wire::batch_server::Batch;
 const PAGE_MAX: usize = 2000;
 /// The number of events by which a slow waiter may lag behind.
 const WAIT_LAG_MAX: usize = 1024;
-/// The most warnings for one submission.
-const NOTES_MAX: usize = 10;
 /// The state that request handlers share.
 #[derive(Clone)]
 pub(crate) struct QueueServer {
@@ -252,13 +250,7 @@ impl QueueServer {
         let remote = locations.iter().find(|location| location.is_remote);
         let remote = remote.and_then(|location| location.machine.clone().map(Arc::new));
         let is_spooled = (request.clusters.iter()).any(|it| is_spooled_automatically(&it.template));
-        let notes = Vec::from_iter(
-            request
-                .clusters
-                .iter()
-                .flat_map(submission_notes)
-                .take(NOTES_MAX),
-        );
+        let notes = submission_notes(&request.clusters);
         let (request, failures) = self.resolve_dependencies(request).await?;
         // A submission is atomic, so its first cluster stands for all.
         let first = (request.clusters.first()).and_then(|it| Some((it.cluster?, it.owner.clone())));
