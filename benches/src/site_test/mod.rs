@@ -120,7 +120,10 @@ pub fn run(allot: &Path, args: &SiteTestArgs, report: &dyn Fn(&str)) -> anyhow::
         }
         anyhow::Ok(())
     };
-    steps().with_context(|| state(&site.cluster))
+    // The state is long, and a truncated report must still have the cause.
+    steps()
+        .inspect_err(|error| report(&format!("failed: {error:#}")))
+        .with_context(|| state(&site.cluster))
 }
 
 fn state(cluster: &ThreeHostCluster) -> String {

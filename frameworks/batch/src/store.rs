@@ -15,6 +15,7 @@ pub(crate) mod backlog;
 mod load;
 pub(crate) mod logs;
 mod lookup;
+mod outbox;
 mod reader;
 mod remote_logs;
 
@@ -26,10 +27,9 @@ use std::sync::Arc;
 
 use allotment_files::internal::{FileMode, create_once, replace};
 use allotment_framework_sdk::runtime::replication::{DatabaseCommitter, ReplicatedDirectory};
-use prost::Message as _;
 use redb::{
-    Database, Durability, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _,
-    TableDefinition, WriteTransaction,
+    Database, Durability, ReadableTable as _, ReadableTableMetadata as _, TableDefinition,
+    WriteTransaction,
 };
 
 use crate::internal::core::event_log::TEXT_MAX;
@@ -37,7 +37,7 @@ use crate::internal::core::job::JobKey;
 use crate::internal::core::record::{QueueRecord, StoredQueue};
 use crate::old_form::OldForm;
 use load::{ACCOUNT_PREFIX, FACTORY_PREFIX, FORMAT, FORMAT_KEY, FORMAT_PLAIN, SCHEDULE_PREFIX};
-use logs::{EventLogFiles, OutboxText, UNKNOWN_OFFSET, restore_text};
+use logs::{EventLogFiles, OutboxText};
 
 pub use reader::{HistoryJob, HistoryReader};
 
@@ -148,6 +148,8 @@ pub struct QueueStore {
     history_len: u64,
     live: BTreeSet<u32>,
     logs: EventLogFiles,
+    /// The absolute path of the spool, with a final slash.
+    spool: String,
     next_text: u64,
     /// The outbox entries that were written to their files but not yet synced, by file.
     unsynced: BTreeMap<String, Vec<u64>>,
@@ -284,6 +286,7 @@ impl QueueStore {
             history_len: 0,
             live: BTreeSet::new(),
             logs: EventLogFiles::default(),
+            spool: String::new(),
             next_text: 0,
             unsynced: BTreeMap::new(),
             unsynced_bytes: 0,
@@ -460,139 +463,6 @@ impl QueueStore {
         Ok(())
     }
 
-    /// Appends a text to its log file, or queues it behind earlier texts that could not be written.
-    fn append(&mut self, sequence: u64, row: &OutboxText) {
-        if let Some(unwritten) = self.unwritten.get_mut(&row.log_key()) {
-            return unwritten.push_back(sequence);
-        }
-        if self.remote.extend_backlog(&row.log_key(), sequence) {
-            return;
-        }
-        if self.remote.is_remote(row) {
-            return self.defer(row, VecDeque::from([sequence]), sequence);
-        }
-        match self.logs.append(row) {
-            Ok(()) => self.mark_written(sequence, row),
-            Err(error) => {
-                let path = row.log_key();
-                tracing::warn!(path, %error, "cannot write the event log; retrying");
-                self.unwritten.insert(path, VecDeque::from([sequence]));
-            }
-        }
-    }
-
-    fn mark_written(&mut self, sequence: u64, row: &OutboxText) {
-        let unsynced = self.unsynced.entry(row.log_key()).or_default();
-        unsynced.push(sequence);
-        self.unsynced_bytes += row.text.len();
-        if !self.unsynced_paths.contains(Path::new(&row.path)) {
-            self.unsynced_paths.insert(PathBuf::from(&row.path));
-        }
-    }
-
-    /// Whether any event-log text is waiting for a retry.
-    pub fn has_unwritten_logs(&self) -> bool {
-        !self.unwritten.is_empty() || self.remote.has_backlog()
-    }
-
-    /// Retries the event-log writes that failed.
-    ///
-    /// # Errors
-    /// [`QueueStoreError`] if the database fails. A log that is still not writable is not an error.
-    pub fn retry_unwritten_logs(&mut self) -> Result<(), QueueStoreError> {
-        for (path, mut sequences) in std::mem::take(&mut self.unwritten) {
-            // A deferred text has no offset. It comes after the previous one, so the search for it
-            // need not start at the beginning of the file.
-            let mut previous_end = 0;
-            while let Some(sequence) = sequences.front().copied() {
-                if let Some(mut row) = self.outbox_row(sequence)? {
-                    if self.remote.is_remote(&row) {
-                        self.defer(&row, std::mem::take(&mut sequences), self.next_text);
-                        break;
-                    }
-                    if row.offset == UNKNOWN_OFFSET {
-                        row.offset = previous_end;
-                    }
-                    let Ok(end) = restore_text(&row) else {
-                        break;
-                    };
-                    previous_end = end;
-                    self.mark_written(sequence, &row);
-                }
-                sequences.pop_front();
-            }
-            if sequences.is_empty() {
-                tracing::debug!(path, "the event log is up to date again");
-            } else {
-                self.unwritten.insert(path, sequences);
-            }
-        }
-        self.finish_retry()
-    }
-
-    fn outbox_row(&self, sequence: u64) -> Result<Option<OutboxText>, QueueStoreError> {
-        let read: Result<Option<Vec<u8>>, redb::Error> = (|| {
-            let txn = self.db.begin_read()?;
-            let row = txn.open_table(OUTBOX)?.get(sequence)?;
-            Ok(row.map(|row| row.value().to_vec()))
-        })();
-        let row = read.map_err(database_error(READ))?;
-        row.map(|row| decode("log text", &row)).transpose()
-    }
-
-    fn put_outbox(
-        &mut self,
-        txn: &WriteTransaction,
-        texts: BTreeMap<String, Vec<OutboxText>>,
-    ) -> Result<Vec<(u64, OutboxText)>, redb::Error> {
-        if texts.is_empty() {
-            return Ok(Vec::new());
-        }
-        let mut outbox = txn.open_table(OUTBOX)?;
-        let mut out = Vec::with_capacity(texts.len());
-        for rows in texts.into_values() {
-            let mut end = None;
-            for mut row in rows {
-                if self.remote.is_remote(&row) {
-                    row.offset = UNKNOWN_OFFSET;
-                } else {
-                    row.offset = end.unwrap_or_else(|| self.logs.length(&row));
-                    end = Some(row.offset + row.text.len() as u64);
-                }
-                outbox.insert(self.next_text, row.encode_to_vec().as_slice())?;
-                out.push((self.next_text, row));
-                self.next_text += 1;
-            }
-        }
-        Ok(out)
-    }
-
-    /// Once enough text has accumulated, syncs the log files and removes their texts from the
-    /// outbox. Returns the files that failed to sync, or `None` if no sync was due.
-    fn sync_logs_if_due(
-        &mut self,
-        txn: &WriteTransaction,
-    ) -> Result<Option<BTreeSet<String>>, redb::Error> {
-        if self.unsynced_bytes < OUTBOX_BYTES_MAX {
-            return Ok(None);
-        }
-        let failed = self.logs.sync();
-        // Until now, a replica could rebuild the logs in the spool from its outbox.
-        let mirrored = self
-            .committer
-            .mirror(std::mem::take(&mut self.unsynced_paths));
-        mirrored.map_err(std::io::Error::other)?;
-        let mut outbox = txn.open_table(OUTBOX)?;
-        let safe = self
-            .unsynced
-            .iter()
-            .filter(|(path, _)| !failed.contains(*path));
-        for sequence in safe.flat_map(|(_, sequences)| sequences) {
-            outbox.remove(sequence)?;
-        }
-        Ok(Some(failed))
-    }
-
     /// Removes the oldest finished jobs beyond the history limit. Entries of clusters with
     /// unfinished jobs are kept, because they record which jobs are done.
     fn prune(&mut self, txn: &WriteTransaction) -> Result<(), redb::Error> {
@@ -651,82 +521,6 @@ impl QueueStore {
         })();
         self.history_len = created.map_err(database_error(WRITE))?;
         Ok(())
-    }
-
-    /// Points the texts for logs in the spool to this data directory, if another one wrote them.
-    fn relocate_outbox(&self, directory: &Path) -> Result<(), redb::Error> {
-        let current = std::fs::canonicalize(directory)?
-            .to_string_lossy()
-            .into_owned();
-        let txn = self.db.begin_write()?;
-        let earlier = (txn
-            .open_table(META)?
-            .insert(DIRECTORY, current.as_bytes())?)
-        .map(|earlier| String::from_utf8_lossy(earlier.value()).into_owned());
-        if earlier.as_ref() == Some(&current) {
-            return Ok(txn.abort()?);
-        }
-        if let Some(earlier) = earlier {
-            let (mut outbox, mut moved) = (txn.open_table(OUTBOX)?, Vec::new());
-            for entry in outbox.iter()? {
-                let (sequence, row) = entry?;
-                // `recover_logs` reports a row that cannot be read.
-                if let Ok(mut row) = OutboxText::decode(row.value())
-                    && let Some(name) = row.path.strip_prefix(&format!("{earlier}/files/"))
-                {
-                    row.path = format!("{current}/files/{name}");
-                    moved.push((sequence.value(), row.encode_to_vec()));
-                }
-            }
-            for (sequence, row) in moved {
-                outbox.insert(sequence, row.as_slice())?;
-            }
-        }
-        Ok(txn.commit()?)
-    }
-
-    /// Crash recovery: writes each text in the outbox to its log file unless it is already there.
-    fn recover_logs(&mut self) -> Result<(), QueueStoreError> {
-        let rows: Result<Vec<(u64, Vec<u8>)>, redb::Error> = (|| {
-            let txn = self.db.begin_read()?;
-            let outbox = txn.open_table(OUTBOX)?;
-            let mut rows = Vec::new();
-            for row in outbox.iter()? {
-                let (sequence, row) = row?;
-                rows.push((sequence.value(), row.value().to_vec()));
-            }
-            Ok(rows)
-        })();
-        let rows = rows.map_err(database_error(READ))?;
-        if rows.is_empty() {
-            return Ok(());
-        }
-        let mut unwritten = BTreeSet::new();
-        for (sequence, row) in rows {
-            self.next_text = sequence + 1;
-            let row: OutboxText = decode("log text", &row)?;
-            if let Some(waiting) = self.unwritten.get_mut(&row.log_key()) {
-                waiting.push_back(sequence);
-                unwritten.insert(sequence);
-            } else if self.remote.is_remote(&row) {
-                self.unwritten
-                    .insert(row.log_key(), VecDeque::from([sequence]));
-                unwritten.insert(sequence);
-            } else if let Err(error) = restore_text(&row) {
-                let path = row.log_key();
-                tracing::warn!(path, %error, "cannot write pending events to the event log; retrying");
-                self.unwritten.insert(path, VecDeque::from([sequence]));
-                unwritten.insert(sequence);
-            }
-        }
-        let cleared: Result<(), redb::Error> = (|| {
-            let txn = self.db.begin_write()?;
-            txn.open_table(OUTBOX)?
-                .retain(|sequence, _| unwritten.contains(&sequence))?;
-            txn.commit()?;
-            Ok(())
-        })();
-        cleared.map_err(database_error(WRITE))
     }
 }
 

@@ -289,3 +289,41 @@ fn a_log_shared_with_another_writer_is_not_overwritten() {
     let now = std::fs::read_to_string(&log).unwrap();
     assert_eq!(now, "one\n...\nforeign\n...\ntwo\n...\n");
 }
+
+#[test]
+fn a_log_in_the_spool_gets_back_the_text_that_it_lost_before_its_sync() {
+    let texts = ["submitted\n...\n", "executing\n...\n", "terminated\n...\n"];
+    let whole = texts.concat();
+    let lengths = (0..whole.len()).step_by(7).map(Some).chain([None]);
+    for length in lengths {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().canonicalize().unwrap();
+        std::fs::create_dir_all(root.join("files/1-a")).unwrap();
+        let (mut store, _) = QueueStore::open(&root, 5).unwrap();
+        let mut log = |name: &str, text: &str| {
+            let record = QueueRecord::Log {
+                user: None,
+                machine: None,
+                path: root.join(name).to_string_lossy().into_owned(),
+                text: text.to_owned(),
+            };
+            store.commit(vec![record]).unwrap();
+        };
+        // The others are a log of a cluster that has left the queue, and a user's own.
+        let names = ["files/1-a.1.0.log", "files/2-a.2.0.log", "own.log"];
+        for name in names {
+            texts.iter().for_each(|text| log(name, text));
+        }
+        match length {
+            Some(length) => std::fs::write(root.join(names[0]), &whole[..length]).unwrap(),
+            None => std::fs::remove_file(root.join(names[0])).unwrap(),
+        }
+        std::fs::remove_file(root.join(names[1])).unwrap();
+        std::fs::write(root.join(names[2]), "").unwrap();
+        // This fills the outbox, so the next commit empties it.
+        log("large.log", &"x".repeat(4 << 20));
+        log("large.log", "x");
+        let found = names.map(|name| std::fs::read_to_string(root.join(name)).ok());
+        assert_eq!(found, [Some(whole.clone()), None, Some(String::new())]);
+    }
+}
