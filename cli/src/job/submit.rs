@@ -9,7 +9,9 @@ use allotment_batch::internal::client::submit::{
     SubmitFileSource, expand, submit_cluster, submit_file,
 };
 use allotment_batch::internal::command_job::{self, CommandJob};
-use allotment_batch::internal::job_options::array::{ArrayRequest, INDEX_MARK, INDEX_VARIABLE};
+use allotment_batch::internal::job_options::array::{
+    ArrayRequest, INDEX_VARIABLE, format_note, with_index,
+};
 use allotment_batch::internal::job_options::dependency::Dependencies;
 use allotment_batch::internal::job_options::{self};
 use allotment_batch::internal::project::JobProject;
@@ -63,7 +65,7 @@ pub(super) struct JobRunArgs {
     #[arg(long, value_name = "DIR")]
     workdir: Option<String>,
     /// Submit one job for each index, such as 1-100, 0-90:10 or 1-100%8 for eight at a time. The index
-    /// is in ALLOT_ARRAY_INDEX, and replaces %a in the command and in file names
+    /// is in ALLOT_ARRAY_INDEX, and replaces %a in the command and in file names; %%a gives %a
     #[arg(long, value_name = "INDICES", conflicts_with_all = ["count", "schedule"])]
     array: Option<ArrayRequest>,
     /// Wait for other jobs, such as afterok:12:13 or afterany:12.3; the job is removed if that can no
@@ -129,7 +131,7 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
     let directory = std::env::current_dir().context("cannot determine the current directory")?;
     // The index is replaced only in what the user wrote, and not in the current directory's name.
     let indexed = |written: &str| match args.array {
-        Some(_) => written.replace(INDEX_MARK, PROC_PLACEHOLDER),
+        Some(_) => with_index(written, PROC_PLACEHOLDER),
         None => written.to_owned(),
     };
     let mut fixed_paths = None;
@@ -173,12 +175,17 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
     };
     if args.array.is_some() {
         (job.env).insert(INDEX_VARIABLE.to_owned(), PROC_PLACEHOLDER.to_owned());
+        let note = args.command.iter().find_map(|it| format_note(it));
+        note.inspect(|it| output::note(it));
     }
     let describe = |job: &CommandJob| {
         let cluster =
             allotment_batch::internal::command_job::submission(job.clone(), owner.clone());
         let mut cluster = cluster.map_err(|error| CliError::Usage(format!("--{error}")))?;
         cluster.template.fixed_paths.clone_from(&fixed_paths);
+        if let Some(delivery) = &mut cluster.template.delivery {
+            delivery.submitted_ns = Some(allotment_framework_sdk::runtime::now().as_nanos());
+        }
         if let Some(array) = &args.array {
             job_options::array::apply(array, &mut cluster);
             cluster.template.numbered = Some(true);
@@ -248,14 +255,11 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
 
 /// The command of an array's first job.
 fn first_command(words: &[String], array: Option<&ArrayRequest>) -> Vec<String> {
-    let index = array.map_or_else(
-        || INDEX_MARK.to_owned(),
-        |it| it.indices.bounds().0.to_string(),
-    );
-    words
-        .iter()
-        .map(|it| it.replace(INDEX_MARK, &index))
-        .collect()
+    let Some(array) = array else {
+        return words.to_vec();
+    };
+    let index = array.indices.bounds().0.to_string();
+    words.iter().map(|it| with_index(it, &index)).collect()
 }
 
 /// Fails if the queue is too old for a job's options, or would not run it in `role`.

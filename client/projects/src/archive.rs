@@ -7,11 +7,13 @@
 use std::io::{self, Read, Write};
 
 use prost::Message as _;
+use rustix::fs::FileType;
 
 use crate::digest::read_chunks;
 use crate::files::is_enclosed;
 
-pub(crate) const MAGIC: [u8; 4] = *b"ARS1";
+/// The start of an archive.
+pub const MAGIC: [u8; 4] = *b"ARS1";
 /// A header has two paths and the digests of one file of a project.
 const HEADER_LEN_MAX: u32 = 64 << 10;
 
@@ -66,14 +68,8 @@ pub(crate) fn write_entry(
     data: &mut dyn Read,
 ) -> io::Result<()> {
     const BUFFER_LEN: u64 = 256 << 10;
-    let (mut bytes, mut checksum) = (header.encode_to_vec(), crc32fast::Hasher::new());
-    archive.write_all(
-        &u32::try_from(bytes.len())
-            .map_err(io::Error::other)?
-            .to_le_bytes(),
-    )?;
-    archive.write_all(&bytes)?;
-    archive.write_all(&crc32fast::hash(&bytes).to_le_bytes())?;
+    archive.write_all(&header.to_bytes())?;
+    let (mut bytes, mut checksum) = (Vec::new(), DataChecksum::default());
     let mut left = header.len;
     while left > 0 {
         bytes.resize(left.min(BUFFER_LEN).try_into().unwrap_or_default(), 0);
@@ -82,10 +78,55 @@ pub(crate) fn write_entry(
         archive.write_all(&bytes)?;
         left -= bytes.len() as u64;
     }
-    archive.write_all(&checksum.finalize().to_le_bytes())
+    archive.write_all(&checksum.finish())
+}
+
+/// What follows the data of an entry.
+#[derive(Debug, Default)]
+pub struct DataChecksum(crc32fast::Hasher);
+
+impl DataChecksum {
+    pub fn update(&mut self, data: &[u8]) {
+        self.0.update(data);
+    }
+
+    pub fn finish(self) -> [u8; 4] {
+        self.0.finalize().to_le_bytes()
+    }
+}
+
+/// What precedes the data of a new regular file.
+pub fn file_header(path: &str, permissions: u32, len: u64) -> Vec<u8> {
+    let header = ResultHeader {
+        path: path.into(),
+        mode: FileType::RegularFile.as_raw_mode() | permissions,
+        len,
+        ..ResultHeader::default()
+    };
+    header.to_bytes()
+}
+
+/// The entries for paths that do not come back because of `cause`, and the end of the archive.
+pub fn archive_end(skipped: &[String], cause: &str) -> Vec<u8> {
+    let headers = skipped.iter().map(|path| ResultHeader {
+        path: path.clone().into(),
+        skipped: Some(cause.to_owned()),
+        ..ResultHeader::default()
+    });
+    let no_data = DataChecksum::default().finish();
+    (headers.chain([ResultHeader::default()]))
+        .flat_map(|it| it.to_bytes().into_iter().chain(no_data))
+        .collect()
 }
 
 impl ResultHeader {
+    /// With its length and checksum.
+    fn to_bytes(&self) -> Vec<u8> {
+        let bytes = self.encode_to_vec();
+        let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_le_bytes();
+        [&len[..], &bytes, &crc32fast::hash(&bytes).to_le_bytes()].concat()
+    }
+
     /// `None` at the end of the archive.
     pub(crate) fn read(archive: &mut dyn Read) -> io::Result<Option<Self>> {
         let mut bytes = vec![0; read_number(archive)?.min(HEADER_LEN_MAX) as usize];

@@ -1,6 +1,7 @@
 //! Finds the local files that a command names.
 
 use std::collections::BTreeSet;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use crate::files::{as_path, split};
@@ -59,6 +60,9 @@ impl NamedPaths {
         let mut paths = BTreeSet::from_iter(programs.iter().filter_map(existing));
         let has_program = !paths.is_empty();
         paths.extend(texts.iter().filter_map(existing));
+        for pattern in shell_lines(words).flat_map(patterns) {
+            paths.extend(matches(directory, &pattern).iter().filter_map(existing));
+        }
         let outside = (texts.iter().map(|it| as_path(it)))
             .find(|it| it.starts_with("..") && directory.join(it).is_file());
         Self {
@@ -67,6 +71,55 @@ impl NamedPaths {
             outside: outside.map(Path::to_owned),
         }
     }
+}
+
+/// The words that a shell gets as its command.
+fn shell_lines(words: &[Vec<u8>]) -> impl Iterator<Item = &[u8]> {
+    words.windows(3).filter_map(|it| {
+        let is_shell = is_interpreter(&it[0]) && it[0].ends_with(b"sh");
+        (is_shell && it[1].starts_with(b"-") && it[1].ends_with(b"c")).then_some(&it[2][..])
+    })
+}
+
+/// The relative patterns of file names in a line for the shell.
+fn patterns(line: &[u8]) -> Vec<String> {
+    let text = String::from_utf8_lossy(line);
+    // A lone `*` is also the sign of a product, and the last branch of `case`.
+    let mut unquoted = text.split(['"', '\'']).step_by(2);
+    let names_all =
+        unquoted.any(|it| it.contains(" *")) && !text.contains("((") && !text.contains("case ");
+    let tokens = shlex::split(&text).unwrap_or_default();
+    let parts = tokens
+        .iter()
+        .flat_map(|it| it.split(|c| "<>|;&()=`".contains(c)));
+    parts
+        .filter(|it| it.contains(['*', '?', '[']) && !it.starts_with(['/', '~']))
+        .filter(|it| *it != "*" || names_all)
+        .map(str::to_owned)
+        .collect()
+}
+
+/// What a shell in `directory` would expand a pattern to.
+fn matches(directory: &Path, pattern: &str) -> Vec<Vec<u8>> {
+    let options = glob::MatchOptions {
+        require_literal_leading_dot: true,
+        ..glob::MatchOptions::new()
+    };
+    let root = glob::Pattern::escape(&directory.to_string_lossy());
+    // A shell gives `**` no meaning of its own.
+    let found = glob::glob_with(&format!("{root}/{}", pattern.replace("**", "*")), options);
+    (found.into_iter().flatten().flatten())
+        .filter_map(|it| {
+            Some(
+                it.strip_prefix(directory)
+                    .ok()?
+                    .as_os_str()
+                    .as_bytes()
+                    .to_owned(),
+            )
+        })
+        .take(crate::ENTRIES_MAX + 1)
+        .collect()
 }
 
 fn is_interpreter(word: &[u8]) -> bool {

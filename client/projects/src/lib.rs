@@ -31,6 +31,12 @@ pub mod selection;
 pub mod snapshot;
 pub mod task;
 
+/// For Allotment's own crates. It is not offered, and may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::archive::{DataChecksum, MAGIC, archive_end, file_header};
+}
+
 /// The most bytes in a project. Each running task has a copy, so larger data belongs on a volume
 /// or a shared file system.
 pub const PROJECT_LEN_MAX: u64 = 512 << 20;

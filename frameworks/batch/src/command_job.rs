@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use allotment_classads::AdValue;
 use allotment_framework_sdk::wants::{Constraint, Predicate, Selector};
 use allotment_proto::internal::allot::{
-    ClusterSubmission, FileTransfer, JobContainer, JobSpec, JobVariable, JobVariables, ProcRun,
-    StringList,
+    ClusterSubmission, FileTransfer, JobContainer, JobDelivery, JobSpec, JobVariable, JobVariables,
+    ProcRun, StringList,
 };
 use allotment_types::Fixed;
 use serde::{Deserialize, Serialize};
@@ -176,6 +176,8 @@ pub fn submission(
         }
         None => {}
     }
+    let is_copied = template.file_transfer.is_none() && template.initial_dir.is_some();
+    template.delivery = is_copied.then(JobDelivery::default);
     if template.initial_dir.is_none() {
         // It returns no files, so it needs none of the submitter's paths.
         template.initial_dir = Some("/".to_owned());

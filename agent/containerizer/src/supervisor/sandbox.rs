@@ -162,6 +162,10 @@ pub(crate) fn summarize_sandbox(sandbox: &Path) -> allot::SandboxSummary {
             continue;
         };
         if !metadata.is_file() {
+            let is_visible = !entry.file_name().as_encoded_bytes().starts_with(b".");
+            let has_entries = || fs::read_dir(entry.path()).is_ok_and(|mut it| it.next().is_some());
+            summary.truncated =
+                summary.truncated || metadata.is_dir() && is_visible && has_entries();
             continue;
         }
         let Ok(name) = entry.file_name().into_string() else {
@@ -189,7 +193,7 @@ pub(crate) fn summarize_sandbox(sandbox: &Path) -> allot::SandboxSummary {
         }
     }
     summary.files.sort_by(|a, b| a.name.cmp(&b.name));
-    summary.truncated = summary.files.len() > FILES_MAX;
+    summary.truncated |= summary.files.len() > FILES_MAX;
     summary.files.truncate(FILES_MAX);
     summary
 }

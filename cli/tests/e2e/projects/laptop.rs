@@ -122,6 +122,10 @@ fn first_day(site: &mut ThreeHostCluster) -> anyhow::Result<()> {
     ))?;
     laptop.says(&me("allot job fetch 4"), " 0 job(s)")?;
     laptop.fails(&me("allot job fetch 99"), "not found")?;
+    let unnamed =
+        "echo mine > res; allot job run --wait --no-project -- sh -c 'echo new > res' 2> said
+        grep -c 'res stays' said; cat res res.~*; rm res res.~* said";
+    laptop.says(&me(unnamed), "1\nmine\nnew\n")?;
     site.host("one")
         .ok(r#"[ -z "$(find homes -type f)" ]"#)
         .map(drop)

@@ -1,6 +1,7 @@
 //! Projects with real processes: on one machine here, and from a laptop in [`laptop`].
 
 pub(crate) mod laptop;
+mod unnamed;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -7,7 +7,7 @@ use allotment_proto::internal::allot::{JobSelection, JobSpec};
 
 use super::QueueCore;
 use super::edits::{edited_job, validate_changes};
-use super::file_names::{destinations, job_note};
+use super::file_names::{SharedOutputs, job_note};
 use super::job::{BatchJob, JobCluster, JobKey};
 use crate::internal::job_options::{self, TIME_LIMIT};
 use crate::internal::submit::commands::{self, SubmitCommandSupport};
@@ -42,8 +42,7 @@ struct FileNotes {
     saved: Option<String>,
     stays: Option<String>,
     shared: Option<String>,
-    /// For each destination, the first job that has it, and whether the edit gave it to that job.
-    files: BTreeMap<String, (JobKey, bool)>,
+    files: SharedOutputs,
     /// For each initial directory, the first job that has it, and its directory before the edit.
     directories: BTreeMap<String, (JobKey, String)>,
 }
@@ -91,18 +90,14 @@ impl FileNotes {
 
     /// Compares where a job writes with where the earlier ones do.
     fn add_destinations(&mut self, key: JobKey, old: &JobSpec, new: &JobSpec) {
-        let before = BTreeSet::from_iter(destinations(old));
-        for path in destinations(new) {
-            let is_new = !before.contains(&path);
-            let (other, is_new_to_it) = *self.files.entry(path.clone()).or_insert((key, is_new));
-            if other != key && (is_new || is_new_to_it) {
-                self.shared.get_or_insert_with(|| {
-                    format!(
-                        "jobs {other} and {key} now both write {path}; give each its own name, for \
-                         example with {PROC_PLACEHOLDER}, which stands for the job's number"
-                    )
-                });
-            }
+        self.files.add(key, Some(old), new);
+        if let Some((other, key, path)) = &self.files.found {
+            self.shared.get_or_insert_with(|| {
+                format!(
+                    "jobs {other} and {key} now both write {path}; give each its own name, for \
+                     example with {PROC_PLACEHOLDER}, which stands for the job's number"
+                )
+            });
         }
         let (left, entered) = (old.initial_dir(), new.initial_dir().trim_end_matches('/'));
         let first = self.directories.entry(entered.to_owned());

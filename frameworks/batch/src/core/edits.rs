@@ -10,7 +10,7 @@ use super::event_log::JobLogEvent;
 use super::job::{BatchJobState, JobCluster, JobKey};
 use super::submit::{check_length, check_spec};
 use super::{QueueCore, QueueRejection, QueueReply, QueueTicket};
-use crate::internal::job_options::array::{INDEX_MARK, INDEX_VARIABLE};
+use crate::internal::job_options::array::{INDEX_VARIABLE, with_index};
 use crate::internal::job_options::{self, ARRAY_THROTTLE};
 use crate::internal::submit::spec::{self, PROC_PLACEHOLDER};
 use crate::internal::submit::{edit, paths};
@@ -94,14 +94,16 @@ pub(super) fn edited_job(
     if let Some(index) = index {
         // `allot job run --array` replaces this in the command and in file names, but in no variable.
         let mut environment = changes.environment.take();
-        spec::substitute_proc(&mut changes, INDEX_MARK, proc);
+        for text in spec::numbered_texts(&mut changes, true) {
+            *text = with_index(text, PROC_PLACEHOLDER);
+        }
         if let Some(list) = &mut environment {
             list.items.retain(|it| it.name != INDEX_VARIABLE);
             list.items.push(index.clone());
         }
         changes.environment = environment;
     }
-    spec::substitute_proc(&mut changes, PROC_PLACEHOLDER, proc);
+    spec::substitute_proc(&mut changes, proc);
     apply_changes(current, &changes)
 }
 
@@ -249,16 +251,26 @@ impl QueueCore {
         };
         let current = job.spec(key, cluster);
         let edited = edited_job(cluster, key.proc, &current, changes);
-        if edited == current {
+        let edits_for = |spec| spec::difference(&cluster.spec(key.proc), spec).unwrap_or_default();
+        // After a user's edit, the run has files of its own, and its edit changes those too.
+        let of_run = (job.launched_with.as_deref())
+            .filter(|_| source == EditSource::Run)
+            .and_then(|launched| {
+                let run = edited_job(cluster, key.proc, &job.spec_of_run(key, cluster), changes);
+                Some(spec::program_and_files(&edits_for(run))).filter(|it| it != launched)
+            });
+        if edited == current && of_run.is_none() {
             return false;
         }
-        let edits = spec::difference(&cluster.spec(key.proc), edited).unwrap_or_default();
+        let edits = edits_for(edited);
         let before = job.edits.as_deref().map(spec::program_and_files);
         let before = before.unwrap_or_default();
         let has_run = job.running().is_some() || job.last_run.is_some();
         let launched_with =
             (source == EditSource::User && has_run && before != spec::program_and_files(&edits))
-                .then_some(before);
+                .then_some(before)
+                .filter(|_| job.launched_with.is_none())
+                .or(of_run);
         let (submitted, is_idle) = (cluster.submitted, job.state == BatchJobState::Idle);
         if is_idle {
             self.idle.remove(job.size, job.priority, submitted, key);
@@ -268,7 +280,7 @@ impl QueueCore {
         self.register_periodic_policies(key.cluster, [changes]);
         self.set_edits(key, edits);
         if let Some((job, before)) = self.jobs.get_mut(&key).zip(launched_with) {
-            job.launched_with.get_or_insert_with(|| Box::new(before));
+            job.launched_with = Some(Box::new(before));
         }
         if let Some(job) = self.jobs.get(&key).filter(|_| is_idle) {
             self.idle.insert(job.size, job.priority, submitted, key);

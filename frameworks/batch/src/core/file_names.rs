@@ -1,12 +1,13 @@
 //! Warns of the files of a job that would replace each other. HTCondor accepts such jobs too.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter::repeat_n;
 
 use allotment_proto::internal::allot::{ClusterSubmission, FileTransfer, JobSpec};
 
-use super::job::file_transfer;
+use super::job::{JobKey, file_transfer};
 use super::launch::base_name;
+use super::output_transfer::named_destinations;
 use crate::internal::submit::spec;
 
 /// Later jobs are not compared, so that a large submission takes no longer than a small one.
@@ -14,25 +15,53 @@ const JOBS_COMPARED: usize = 20;
 
 /// The files that a job writes, as far as its description names them.
 pub(super) fn destinations(spec: &JobSpec) -> Vec<String> {
-    let remaps = spec.output_remaps.iter().flat_map(|it| &it.items);
-    let remapped = BTreeSet::from_iter(remaps.clone().map(|it| it.name.as_str()));
-    let directory = (spec.output_destination.as_deref()).unwrap_or_else(|| spec.initial_dir());
-    let named = BTreeSet::from_iter(spec.transfer_output.iter().flat_map(|it| &it.items));
-    let named = named.into_iter().filter_map(|name| {
-        let arrival = if spec.preserve_paths() {
-            name
-        } else {
-            base_name(name)
-        };
-        let is_moved = remapped.contains(name.as_str()) || remapped.contains(arrival);
-        (!is_moved && !name.ends_with('/'))
-            .then(|| format!("{}/{arrival}", directory.trim_end_matches('/')))
-    });
-    // One file may get both streams.
-    let streams = BTreeSet::from_iter(spec.output.iter().chain(&spec.error));
-    let others = streams.into_iter().chain(remaps.map(|it| &it.value));
-    let others = others.filter(|it| !it.is_empty() && !it.starts_with("/dev/"));
-    named.chain(others.cloned()).collect()
+    let all = named_destinations(spec).into_iter();
+    all.filter(|it| !it.is_empty() && !it.starts_with("/dev/"))
+        .map(without_dots)
+        .collect()
+}
+
+/// Resolves `.` and `..` in an absolute path, as if it had no links.
+fn without_dots(path: String) -> String {
+    if !path.starts_with('/') {
+        return path;
+    }
+    let mut names = Vec::new();
+    for name in path.split('/') {
+        match name {
+            "" | "." => {}
+            ".." => drop(names.pop()),
+            name => names.push(name),
+        }
+    }
+    format!("/{}", names.join("/"))
+}
+
+/// Finds a file that several jobs write.
+#[derive(Debug, Default)]
+pub(super) struct SharedOutputs {
+    /// For each destination, the first job that has it, and whether it is new to that job.
+    files: BTreeMap<String, (JobKey, bool)>,
+    /// The first such file that is new to one of its jobs, after the two jobs.
+    pub(super) found: Option<(JobKey, JobKey, String)>,
+}
+
+impl SharedOutputs {
+    /// Adds a job, with its description before an edit if it had one.
+    pub(super) fn add(&mut self, key: JobKey, old: Option<&JobSpec>, new: &JobSpec) {
+        let before = BTreeSet::from_iter(old.into_iter().flat_map(destinations));
+        // A machine macro may differ between runs.
+        for path in destinations(new)
+            .into_iter()
+            .filter(|it| !it.contains("$$("))
+        {
+            let is_new = !before.contains(&path);
+            let (other, is_new_to_it) = *self.files.entry(path.clone()).or_insert((key, is_new));
+            if other != key && (is_new || is_new_to_it) {
+                self.found.get_or_insert((other, key, path));
+            }
+        }
+    }
 }
 
 fn first_repeated<T: Ord + Copy>(mut items: impl Iterator<Item = T>) -> Option<T> {
@@ -89,16 +118,13 @@ pub(crate) fn submission_notes(clusters: &[ClusterSubmission]) -> Vec<String> {
             .zip(changes)
             .map(|(proc, it)| spec::of_proc(&cluster.template, it, proc))
     });
-    let (mut own, mut shared, mut written) = (None, None, BTreeSet::new());
-    for job in jobs.take(JOBS_COMPARED) {
+    let (mut own, mut shared) = (None, SharedOutputs::default());
+    // The jobs have no ids yet.
+    for (proc, job) in (0..).zip(jobs.take(JOBS_COMPARED)) {
         own = own.or_else(|| job_note(&job));
-        let mut paths = BTreeSet::from_iter(destinations(&job));
-        // A machine macro may differ between runs.
-        paths.retain(|path| !path.contains("$$("));
-        shared = shared.or_else(|| paths.iter().find(|it| written.contains(*it)).cloned());
-        written.extend(paths);
+        shared.add(JobKey { cluster: 0, proc }, None, &job);
     }
-    let shared = shared.map(|path| {
+    let shared = shared.found.map(|(_, _, path)| {
         format!(
             "several jobs write {path}; unless it is a directory, put the job's number into the \
              name: $(Process) in a submit file, %a with --array, or {} with `numbered` over gRPC",

@@ -1,5 +1,6 @@
 //! Determines which output of a run is transferred, and to where.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use allotment_proto::internal::allot::{FileTransfer, JobSpec, SandboxEntry, SandboxSummary};
@@ -30,6 +31,14 @@ pub struct WantedOutput {
 }
 
 impl WantedOutput {
+    /// The directory in which the named output at `path` arrives, unless it is remapped.
+    pub(crate) fn arrival_directory(&self, path: &str) -> String {
+        match path.rsplit_once('/').filter(|_| self.preserve_paths) {
+            Some((parent, _)) => format!("{}/{parent}", self.directory),
+            None => self.directory.clone(),
+        }
+    }
+
     /// Applies the submitter's remaps to the destinations of `files`.
     pub fn remap(&self, files: &mut [TransferFile]) {
         for file in files.iter_mut().filter(|file| !file.standard) {
@@ -125,6 +134,14 @@ impl QueueCore {
             wanted = None;
         }
         let wanted = wanted.filter(|_| !spec.output_on_success() || is_success(&spec, exit));
+        if let Some((delivery, wanted)) = spec.delivery.as_ref().zip(wanted.as_ref())
+            && spec.transfer_output.is_none()
+            && checkpoint.is_none()
+        {
+            // No agent has written this archive, so the transfer packs the wanted files into it.
+            let (directory, time) = (&wanted.directory, delivery.submitted_ns());
+            files.push(super::projects::archive_file(key, cluster, directory, time));
+        }
         let has_plugins = spec.plugins.is_some();
         let route = if let Some(directory) = &checkpoint {
             OutputRoute::Spool(directory.clone())
@@ -151,6 +168,40 @@ impl QueueCore {
             })
         })
     }
+}
+
+/// Where the files go that a job's description names, with one entry for each file.
+pub(super) fn named_destinations(spec: &JobSpec) -> Vec<String> {
+    let mut spec = spec.clone();
+    if file_transfer(&spec) != FileTransfer::No {
+        remap_standard(&mut spec);
+    }
+    let (mut files, wanted) = plan_transfer(&spec, None);
+    files.retain(|it| !it.append);
+    let mut remaps = Vec::new();
+    if let Some(wanted) = wanted {
+        let names = match &wanted.selection {
+            OutputSelection::Named(names) => BTreeSet::from_iter(names),
+            OutputSelection::Changed { .. } => BTreeSet::new(),
+        };
+        for name in names.into_iter().filter(|it| !it.ends_with('/')) {
+            files.push(TransferFile {
+                name: name.clone(),
+                size: None,
+                to: format!("{}/{}", wanted.arrival_directory(name), base_name(name)),
+                append: false,
+                standard: false,
+                mode: None,
+            });
+        }
+        wanted.remap(&mut files);
+        remaps = wanted.remaps;
+    }
+    // The other remaps name files that only the sandbox will show.
+    let used = BTreeSet::from_iter(files.iter().map(|it| &it.to));
+    remaps.retain(|(_, to)| !used.contains(to));
+    let others = remaps.into_iter().map(|(_, to)| to);
+    files.into_iter().map(|it| it.to).chain(others).collect()
 }
 
 /// Applies remaps that name `output` or `error`, as written or by HTCondor's name in the sandbox.
@@ -266,7 +317,7 @@ pub(super) fn estimate_bytes(
 }
 
 /// Whether the queue itself put this file into the sandbox.
-pub(super) fn is_internal_file(name: &str) -> bool {
+pub(crate) fn is_internal_file(name: &str) -> bool {
     [EXECUTABLE, STDIN, JOB_AD, MACHINE_AD].contains(&name)
         || output_files::HIDDEN.contains(&name)
         || name.starts_with(ARCHIVE_PREFIX)

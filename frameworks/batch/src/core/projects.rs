@@ -30,20 +30,35 @@ pub(super) fn results_file(
         // The transfer of uncollected results fails, which holds the job.
         Some(ProjectResults::Uncollected) | None => None,
     };
-    let submitted_ns = match crate::internal::project::of(&cluster.template)?.submitted_ns {
+    let submitted_ns = project::of(&cluster.template)?.submitted_ns;
+    Some(TransferFile {
+        size,
+        // Without a summary, the archive may rightly be missing, as a standard stream may.
+        standard: sandbox.is_none(),
+        ..archive_file(job, cluster, directory, submitted_ns)
+    })
+}
+
+/// The transfer of an archive of results. A `submitted_ns` of 0 stands for the queue's time.
+pub(super) fn archive_file(
+    job: JobKey,
+    cluster: &JobCluster,
+    directory: &str,
+    submitted_ns: u64,
+) -> TransferFile {
+    let submitted_ns = match submitted_ns {
         0 => cluster.submitted.as_nanos(),
         time => time,
     };
     let name = ResultsArchive { job, submitted_ns }.name();
-    Some(TransferFile {
+    TransferFile {
         name: RESULTS_FILE.to_owned(),
-        size,
+        size: None,
         to: format!("{}/{name}", directory.trim_end_matches('/')),
         append: false,
-        // Without a summary, the archive may rightly be missing, as a standard stream may.
-        standard: sandbox.is_none(),
+        standard: false,
         mode: Some(0o600),
-    })
+    }
 }
 
 impl QueueCore {

@@ -4,6 +4,7 @@
 //! waits for a disconnected agent, even if it returns at another address, and gives up when the
 //! master declares the agent lost.
 
+mod packing;
 mod sandbox;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +34,7 @@ use crate::internal::core::output_transfer::{self, OutputSelection};
 use crate::internal::core::{
     OutputRoute, OutputTransfer, OutputTransferError, QueueCore, QueueInput, TransferFile,
 };
+use packing::PackedResults;
 use sandbox::{ReadTarget, RunSandbox};
 
 /// The maximum number of runs whose output is transferred to one machine concurrently.
@@ -399,10 +401,11 @@ async fn transfer(
         files: request.files.clone(),
         ..TransferManifest::default()
     };
+    let mut entries = Vec::new();
     if let Some(wanted) = &request.wanted {
         match &wanted.selection {
             OutputSelection::Changed { inputs } => {
-                let entries = sandbox.list("").await?;
+                entries = sandbox.list("").await?;
                 let files = output_transfer::changed_files(&entries, inputs, &wanted.directory);
                 let is_output =
                     |file: &TransferFile| Some(&file.name) != wanted.executable.as_ref();
@@ -466,6 +469,7 @@ async fn transfer(
             manifest.remapped.push(TransferFile { to, ..file });
         }
     }
+    let packed = PackedResults::take(&sandbox, &entries, &mut manifest.files).await?;
     let kept = match &request.route {
         OutputRoute::Keep(directory) if host.is_none() => {
             let kept = KeptManifest::redirect(&mut manifest, directory, failed.as_ref());
@@ -509,7 +513,9 @@ async fn transfer(
         if let Some(earlier) = earlier {
             output.append_spooled(earlier).await?;
         }
-        if file.size != Some(0) {
+        if let Some(packed) = packed.as_ref().filter(|it| it.is_archive(file)) {
+            packed.write(&sandbox, &mut output).await?;
+        } else if file.size != Some(0) {
             sandbox.read(file, ReadTarget::Output(&mut output)).await?;
         }
     }

@@ -10,7 +10,9 @@ pub const ARRAY_LEN_MAX: u32 = 1_000_000;
 /// The variable that has the index of a job of `allot job run --array`.
 pub const INDEX_VARIABLE: &str = "ALLOT_ARRAY_INDEX";
 /// What the user of such an array writes for the index in its command and file names.
-pub const INDEX_MARK: &str = "%a";
+const INDEX_MARK: &str = "%a";
+/// What stands for the text of [`INDEX_MARK`] itself.
+const ESCAPED_MARK: &str = "%%a";
 /// The highest index.
 pub const INDEX_MAX: u32 = 1_000_000_000;
 
@@ -199,6 +201,23 @@ impl FromStr for ArrayRequest {
             throttle: Some(throttle.parse().map_err(invalid)?).filter(|n| *n > 0),
         })
     }
+}
+
+/// Puts an index into what the user of an array wrote.
+pub fn with_index(written: &str, index: &str) -> String {
+    let parts = written.split(ESCAPED_MARK);
+    Vec::from_iter(parts.map(|it| it.replace(INDEX_MARK, index))).join(INDEX_MARK)
+}
+
+/// The warning for a word whose `%a` may be meant for the program, as in `date +%a`.
+pub fn format_note(word: &str) -> Option<String> {
+    let rest = word.replace(ESCAPED_MARK, "");
+    let is_format = rest.contains("+%") || rest.contains("strftime");
+    (is_format && rest.contains(INDEX_MARK)).then(|| {
+        format!(
+            "the index replaces {INDEX_MARK} even in a date's format; there, write {ESCAPED_MARK}"
+        )
+    })
 }
 
 /// Makes a submission this array.

@@ -9,6 +9,9 @@ use allotment_proto::internal::allot::{JobFixedPaths, JobSpec};
 
 use crate::internal::core::plugins::scheme;
 
+/// The number of `fixed_paths` in `reset`.
+const FIXED_PATHS: u32 = 55;
+
 /// The place of a path in a description.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PathField {
@@ -18,6 +21,8 @@ pub enum PathField {
     Output,
     /// `error`.
     Error,
+    /// `output_destination`.
+    OutputDestination,
     /// This item of `transfer_input`.
     TransferInput(usize),
     /// The destination of this item of `output_remaps`.
@@ -30,6 +35,7 @@ impl PathField {
             Self::Input => changes.input.is_some(),
             Self::Output => changes.output.is_some(),
             Self::Error => changes.error.is_some(),
+            Self::OutputDestination => changes.output_destination.is_some(),
             Self::TransferInput(_) => changes.transfer_input.is_some(),
             Self::OutputRemap(_) => changes.output_remaps.is_some(),
         }
@@ -40,6 +46,7 @@ impl PathField {
             Self::Input => fixed.input = Some(true),
             Self::Output => fixed.output = Some(true),
             Self::Error => fixed.error = Some(true),
+            Self::OutputDestination => fixed.output_destination = Some(true),
             Self::TransferInput(n) => fixed.transfer_input.extend(u32::try_from(n)),
             Self::OutputRemap(n) => fixed.output_remaps.extend(u32::try_from(n)),
         }
@@ -54,7 +61,7 @@ pub fn record_form(fixed: &mut Option<JobFixedPaths>, field: PathField, written:
 }
 
 /// Whether a path or a `file://` URL is absolute.
-pub(super) fn is_absolute(written: &str) -> bool {
+fn is_absolute(written: &str) -> bool {
     written.starts_with('/') || written.starts_with("file:///")
 }
 
@@ -63,6 +70,7 @@ fn fixed_fields(fixed: &JobFixedPaths) -> BTreeSet<PathField> {
         fixed.input().then_some(PathField::Input),
         fixed.output().then_some(PathField::Output),
         fixed.error().then_some(PathField::Error),
+        (fixed.output_destination()).then_some(PathField::OutputDestination),
     ];
     let inputs = (fixed.transfer_input.iter()).map(|n| PathField::TransferInput(*n as usize));
     let remaps = (fixed.output_remaps.iter()).map(|n| PathField::OutputRemap(*n as usize));
@@ -75,6 +83,7 @@ pub(crate) fn paths(spec: &mut JobSpec) -> impl Iterator<Item = (PathField, &mut
         Some(PathField::Input).zip(spec.input.as_mut()),
         Some(PathField::Output).zip(spec.output.as_mut()),
         Some(PathField::Error).zip(spec.error.as_mut()),
+        Some(PathField::OutputDestination).zip(spec.output_destination.as_mut()),
     ];
     let inputs = spec.transfer_input.iter_mut().flat_map(|it| &mut it.items);
     let inputs = (0..).map(PathField::TransferInput).zip(inputs);
@@ -83,24 +92,34 @@ pub(crate) fn paths(spec: &mut JobSpec) -> impl Iterator<Item = (PathField, &mut
     inputs.chain(remaps).chain(single.into_iter().flatten())
 }
 
+/// Moves the paths that nodes of a parallel job have for themselves, if they are in its directory.
+fn move_nodes(job: &mut JobSpec, directory: &str) {
+    let nodes = job.parallel.iter_mut().flat_map(|it| &mut it.nodes);
+    let own = nodes.filter_map(|it| it.changes.as_mut());
+    for own in own.filter(|it| it.initial_dir.is_none()) {
+        own.initial_dir.clone_from(&job.initial_dir);
+        if own.fixed_paths.is_none() && !own.reset.contains(&FIXED_PATHS) {
+            own.fixed_paths.clone_from(&job.fixed_paths);
+        }
+        let mut changes = JobSpec {
+            initial_dir: Some(directory.to_owned()),
+            ..JobSpec::default()
+        };
+        resolve(own, &mut changes);
+        own.initial_dir = None;
+    }
+}
+
 /// Moves the relative paths of `current` to the initial directory that it has after `changes`, and
 /// makes those of `changes` absolute.
 pub(crate) fn resolve(current: &mut JobSpec, changes: &mut JobSpec) {
     let old = format!("{}/", current.initial_dir().trim_end_matches('/'));
     let new = changes.initial_dir.as_deref().unwrap_or(&old);
     let new = format!("{}/", new.trim_end_matches('/'));
-    let before = current.fixed_paths.take().unwrap_or_default();
-    let mut fixed = fixed_fields(&before);
-    if !before.output_destination() {
-        current
-            .fixed_paths
-            .get_or_insert_default()
-            .output_destination = Some(false);
-        if let Some(path) = (current.output_destination.as_mut()).filter(|it| it.starts_with(&old))
-        {
-            path.replace_range(..old.len(), &new);
-        }
+    if new != old {
+        move_nodes(current, &new);
     }
+    let mut fixed = fixed_fields(&current.fixed_paths.take().unwrap_or_default());
     for (field, path) in paths(current).filter(|_| new != old) {
         if path.starts_with(&old) && !fixed.contains(&field) {
             path.replace_range(..old.len(), &new);

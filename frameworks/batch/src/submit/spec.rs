@@ -109,6 +109,7 @@ fields! {
     52 stream_error,
     53 java,
     55 fixed_paths,
+    56 delivery,
 }
 
 /// Exchanges the editable fields that a run keeps from its launch on.
@@ -117,7 +118,7 @@ pub(crate) fn swap_program_and_files(a: &mut JobSpec, b: &mut JobSpec) {
         ($($field:ident)*) => { $(std::mem::swap(&mut a.$field, &mut b.$field);)* };
     }
     swap!(executable arguments environment initial_dir input output error);
-    swap!(transfer_input transfer_output output_remaps output_destination);
+    swap!(transfer_input transfer_output output_remaps output_destination parallel);
 }
 
 /// Only the fields of [`swap_program_and_files`].
@@ -177,7 +178,7 @@ pub const fn is_late_materialized(template: &JobSpec) -> bool {
 pub fn of_proc(template: &JobSpec, changes: Option<&JobSpec>, proc: u32) -> JobSpec {
     let mut spec = changes.map_or_else(|| template.clone(), |changes| overlay(template, changes));
     if spec.numbered.take() == Some(true) {
-        substitute_proc(&mut spec, PROC_PLACEHOLDER, proc);
+        substitute_proc(&mut spec, proc);
     }
     spec
 }
@@ -197,20 +198,27 @@ pub fn of_node(mut spec: JobSpec, node: u32) -> JobSpec {
         // A node with policies of its own still has its job's time limit.
         spec.options = job_options::merge_if_set(of_job, spec.options);
     }
-    substitute_number(&mut spec, NODE_PLACEHOLDER, node);
+    substitute(numbered_texts(&mut spec, false), NODE_PLACEHOLDER, node);
     spec
 }
 
-/// Replaces `mark` with the job's number. Unlike its nodes, a job may have its own program and log.
-pub(crate) fn substitute_proc(spec: &mut JobSpec, mark: &str, proc: u32) {
-    substitute_number(spec, mark, proc);
-    let own = [&mut spec.executable, &mut spec.log].into_iter().flatten();
-    for text in own.filter(|text| text.contains(mark)) {
-        *text = text.replace(mark, &proc.to_string());
+/// Replaces [`PROC_PLACEHOLDER`] with the job's number.
+pub(crate) fn substitute_proc(spec: &mut JobSpec, proc: u32) {
+    substitute(numbered_texts(spec, true), PROC_PLACEHOLDER, proc);
+}
+
+fn substitute<'a>(texts: impl Iterator<Item = &'a mut String>, mark: &str, number: u32) {
+    for text in texts.filter(|text| text.contains(mark)) {
+        *text = text.replace(mark, &number.to_string());
     }
 }
 
-fn substitute_number(spec: &mut JobSpec, mark: &str, number: u32) {
+/// The texts that may have the number of a job or of a node. Unlike its nodes, a job may have its own
+/// program and log.
+pub(crate) fn numbered_texts(
+    spec: &mut JobSpec,
+    of_job: bool,
+) -> impl Iterator<Item = &mut String> {
     let lists = [
         &mut spec.arguments,
         &mut spec.transfer_input,
@@ -223,13 +231,8 @@ fn substitute_number(spec: &mut JobSpec, mark: &str, number: u32) {
     let single = [&mut spec.input, &mut spec.output, &mut spec.error]
         .into_iter()
         .flatten();
-    for text in listed
-        .chain(pairs)
-        .chain(single)
-        .filter(|text| text.contains(mark))
-    {
-        *text = text.replace(mark, &number.to_string());
-    }
+    let own = [&mut spec.executable, &mut spec.log].into_iter().flatten();
+    (listed.chain(pairs).chain(single)).chain(own.filter(move |_| of_job))
 }
 
 #[cfg(test)]

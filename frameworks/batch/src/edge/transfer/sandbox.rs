@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use allotment_framework_sdk::sandbox::{SandboxEntry, Sandboxes, SandboxesError, Window};
+use allotment_projects::internal::DataChecksum;
 use allotment_proto::output_files;
 use allotment_types::{ExponentialBackoff, FrameworkId};
 use futures_util::StreamExt as _;
@@ -26,7 +27,9 @@ const MESSAGE_BYTES_MAX: usize = 1000;
 /// The receiver of a file's contents.
 pub(super) enum ReadTarget<'a> {
     Output(&'a mut OutputWriter),
+    Archive(&'a mut OutputWriter, &'a mut DataChecksum),
     Message(&'a mut Vec<u8>),
+    Length(&'a mut u64),
 }
 
 /// The sandbox of one run.
@@ -115,13 +118,11 @@ impl RunSandbox<'_> {
             manifest.missing.push(name.to_owned());
             return Ok(());
         };
-        let mut to = wanted.directory.clone();
-        if wanted.preserve_paths {
-            for part in parent.split_terminator('/') {
-                to = format!("{to}/{part}");
-                manifest.directories.push(directory_entry("", &to, 0o755));
-            }
-        }
+        let mut to = wanted.arrival_directory(path);
+        let below = wanted.directory.len() + 1;
+        let ends = to.match_indices('/').map(|(at, _)| at).chain([to.len()]);
+        let parents = ends.filter(|at| *at >= below);
+        (manifest.directories).extend(parents.map(|at| directory_entry("", &to[..at], 0o755)));
         if !entry.directory {
             manifest
                 .files
@@ -199,6 +200,11 @@ impl RunSandbox<'_> {
                         Some(Ok(piece)) => {
                             match &mut target {
                                 ReadTarget::Output(output) => output.write(&piece).await?,
+                                ReadTarget::Archive(output, checksum) => {
+                                    checksum.update(&piece);
+                                    output.write(&piece).await?;
+                                }
+                                ReadTarget::Length(len) => **len += piece.len() as u64,
                                 ReadTarget::Message(text) => {
                                     text.extend(piece.iter().take(MESSAGE_BYTES_MAX - text.len()))
                                 }

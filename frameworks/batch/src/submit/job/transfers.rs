@@ -45,9 +45,8 @@ impl JobSpecBuilder<'_> {
             let to = resolve_location(spec.initial_dir(), unquoted(source_text));
             if scheme(&to).is_none() {
                 self.files.check_directory(&to)?;
-                if !paths::is_absolute(unquoted(source_text)) {
-                    spec.fixed_paths.get_or_insert_default().output_destination = Some(false);
-                }
+                let field = paths::PathField::OutputDestination;
+                paths::record_form(&mut spec.fixed_paths, field, unquoted(source_text));
             }
             Ok::<_, SubmitPathError>(to)
         });
