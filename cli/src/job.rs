@@ -245,6 +245,7 @@ async fn change(
         ),
     };
     let answer = answer.map_err(|s| batch.call_error(&s))?.into_inner();
+    answer.notes.iter().for_each(|note| output::note(note));
     let mut line = format!("{} job(s) {done}", answer.changed);
     if answer.unchanged > 0 {
         line += &format!(", {} {otherwise}", answer.unchanged);

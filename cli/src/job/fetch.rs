@@ -39,6 +39,10 @@ pub(super) async fn run(ctx: &CliContext, args: JobFetchArgs) -> anyhow::Result<
     };
     let report = fetch(ctx, &mut batch, &selection, scope).await?;
     print_notes(&report, &selection);
+    if let Some(error) = report.unwritten {
+        let n = report.n_jobs;
+        return Err(error.context(format!("fetched the output of only {n} job(s)")));
+    }
     if let Some(error) = (other_hosts(&report).map(usage)).or(report.denied)
         && !selection.all()
     {
@@ -87,7 +91,7 @@ pub(super) async fn after_wait(
     let report = fetch(ctx, batch, selection, FetchScope::Automatic).await?;
     print_notes(&report, selection);
     other_hosts(&report).inspect(|it| output::note(it));
-    Ok(())
+    report.unwritten.map_or(Ok(()), Err)
 }
 
 fn other_hosts(report: &FetchReport) -> Option<String> {

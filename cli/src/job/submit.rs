@@ -212,14 +212,13 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
                 .python_variable(sent.as_ref(), job.image.as_deref())?,
         );
     }
+    if args.dependency.is_some() && (sent.is_some() || cluster.template.delivery.is_some()) {
+        output::note(
+            "the job does not get the results of the jobs that it waits for; to use those, submit it \
+             after `allot job wait`, or with --workdir on a shared file system",
+        );
+    }
     if let Some(sent) = sent {
-        if args.dependency.is_some() {
-            output::note(
-                "the job gets the project as it is now, without the results of the jobs that it waits \
-                 for; to use those, submit it after `allot job wait`, or with --workdir on a shared \
-                 file system",
-            );
-        }
         let submitted_ns = (args.schedule.schedule.as_ref()).map_or(sent.submitted_ns, |_| 0);
         let project = JobProject::new(sent.snapshot.manifest.id(), submitted_ns, sent.grant.start);
         job.uris.push(project.to_uri());
@@ -247,7 +246,8 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
     };
     let code = report_submitted(ctx, &accepted, wait).await;
     // A wait looks for notes only around the current directory.
-    for (root, submitted) in job.directory.iter().zip(&accepted) {
+    let unseen = (job.directory.iter()).filter(|it| code.is_err() || !directory.starts_with(it));
+    for (root, submitted) in unseen.zip(&accepted) {
         super::fetch::print_notes_in(root.as_ref(), submitted.cluster);
     }
     code

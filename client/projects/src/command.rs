@@ -93,10 +93,26 @@ fn patterns(line: &[u8]) -> Vec<String> {
         .iter()
         .flat_map(|it| it.split(|c| "<>|;&()=`".contains(c)));
     parts
+        .filter_map(any_value_of_variables)
         .filter(|it| it.contains(['*', '?', '[']) && !it.starts_with(['/', '~']))
-        .filter(|it| *it != "*" || names_all)
-        .map(str::to_owned)
+        .filter(|it| it != "*" || names_all)
         .collect()
+}
+
+/// Turns `in.$i` into `in.*`. `None` if the text around the variables is too little to name a file,
+/// or if the first directory is a variable, which is usually absolute.
+fn any_value_of_variables(word: &str) -> Option<String> {
+    let Some((start, rest)) = word.split_once('$') else {
+        return Some(word.to_owned());
+    };
+    let after_variables = rest.split('$').map(|it| match it.strip_prefix('{') {
+        Some(braced) => braced.split_once('}').unwrap_or_default().1,
+        None => it.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_'),
+    });
+    let pattern = Vec::from_iter([start].into_iter().chain(after_variables)).join("*");
+    let is_name = pattern.contains(char::is_alphanumeric)
+        && (!start.is_empty() || pattern.contains('.') && !pattern.starts_with("*/"));
+    is_name.then_some(pattern)
 }
 
 /// What a shell in `directory` would expand a pattern to.

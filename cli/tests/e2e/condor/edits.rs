@@ -52,7 +52,10 @@ fn an_edit_of_files_that_the_job_would_not_get_is_rejected() {
     let project = pool.run(&format!(
         "{program} job run --dependency afterok:2 -- sh show.sh"
     ));
-    assert!(project.stderr.contains("as it is now"), "{project:?}");
+    assert!(
+        project.stderr.contains("does not get the results"),
+        "{project:?}"
+    );
     project.ok();
     for (job, name, value) in [
         (1, "TransferInput", "a, b"),

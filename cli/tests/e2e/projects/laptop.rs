@@ -131,6 +131,49 @@ fn first_day(site: &mut ThreeHostCluster) -> anyhow::Result<()> {
         .map(drop)
 }
 
+/// Each way of removing an array whose last job still runs, and what a fetch then finds.
+fn stragglers(site: &ThreeHostCluster) -> anyhow::Result<()> {
+    let laptop = &site.outside;
+    let cases = [
+        ("$c", "2 finished job(s) keep their output", "1 2"),
+        ("--all", "2 finished job(s) keep their output", "1 2"),
+        ("$c.3", "1 job(s) removed", "1 2"),
+        ("$c.1 $c.3", "discarded the unfetched output of 1", "2"),
+        (
+            "$c; allot job rm $c",
+            "discarded the unfetched output of 2",
+            "",
+        ),
+    ];
+    for (n, (removed, said, fetched)) in cases.into_iter().enumerate() {
+        let project = ["--no-project", "--project ."][n % 2];
+        let me = |script: &str| by(USER, &format!("mkdir -p ../{n}; cd ../{n}; {script}"));
+        let submitted = laptop.ok(&me(&format!(
+            "allot -o json job run {project} --cpus 0.1 --array 1-3 -- \
+             sh -c '[ %a != 3 ] || sleep 600; echo %a > r%a'"
+        )))?;
+        let cluster = &serde_json::from_str::<serde_json::Value>(&submitted)?["cluster"];
+        let me = |script: &str| me(&format!("c={cluster}; {script}"));
+        laptop.until(&me("[ $(allot job history $c | grep -c ^$c[.]) = 2 ]"))?;
+        laptop.says(&me(&format!("exec 2>&1; allot job rm {removed}")), said)?;
+        let found = laptop.ok(&me("allot job fetch >&2; echo $(cat r?)"))?;
+        assert_eq!(found.trim(), fetched, "{removed}");
+    }
+    Ok(())
+}
+
+fn unwritable_directory(site: &ThreeHostCluster) -> anyhow::Result<()> {
+    let (laptop, me) = (&site.outside, |script: &str| by(USER, script));
+    let submit = "allot job run --no-project --cpus 0.1";
+    let closed = format!("mkdir closed; cd closed; chmod 555 .; {submit} --wait -- touch a");
+    laptop.fails(&me(&closed), "run `allot job fetch ")?;
+    let later = format!("{submit} --name later -- touch later");
+    laptop.says(&me(&later), "wait in the cluster")?;
+    laptop.until(&me("! allot job fetch && [ -e later ]"))?;
+    let advice = "chmod 755 closed; allot job fetch; ls closed/a";
+    laptop.says(&me(advice), "of 1 job(s)").map(drop)
+}
+
 /// Each replica's machine submits from a private directory, several projects at once.
 fn from_replicas(site: &ThreeHostCluster) -> anyhow::Result<()> {
     let script = "mkdir -p own; mount -t tmpfs own own; cd own
@@ -150,5 +193,7 @@ fn a_user_on_a_laptop_fixes_a_bug_runs_100_variants_and_later_has_all_results() 
     require_root();
     let mut site = start().unwrap();
     first_day(&mut site).unwrap();
+    stragglers(&site).unwrap();
+    unwritable_directory(&site).unwrap();
     from_replicas(&site).unwrap();
 }

@@ -55,6 +55,18 @@ fn a_job_without_a_project_names_the_directories_that_do_not_come_back() {
     project.says(&script, 0, "made does not come back");
     let quiet = project.sh(&format!("{run} 'mkdir empty .cache; echo 1 > .cache/a'"));
     assert_eq!((quiet.code, &*quiet.stderr), (0, ""));
+    let many = project.sh(&format!(
+        "{run} 'for n in $(seq 10 21); do mkdir d$n; : > d$n/a; done'"
+    ));
+    assert_eq!(many.stderr.matches("d10 does not").count(), 1, "{many:?}");
+}
+
+#[test]
+fn a_job_without_a_project_says_that_it_lacks_the_results_of_its_dependencies() {
+    let project = LocalProject::start();
+    project.sh("allot job run --wait -- true").ok();
+    let dependent = "allot job run --dependency afterok:1 -- cat result";
+    project.says(dependent, 0, "does not get the results");
 }
 
 #[test]
@@ -70,6 +82,10 @@ fn a_pattern_in_a_line_for_the_shell_finds_what_it_finds_here() {
         ("for f in */*.csv; do cat $f; done", true),
         ("echo $(cat i*/*)", true),
         ("echo *", true),
+        ("for i in 1 2; do cat part.$i; done", true),
+        ("i=x; cat input/${i}.csv", true),
+        ("i=part; cat \"$i.2\"", true),
+        ("i=1; echo $i ${i}t $i.$i $none/x.csv", false),
         ("echo $((2 * 3))", false),
         ("echo \"*\" \"2 * 3\" none.*", false),
         ("case x in *) echo x;; esac", false),

@@ -257,8 +257,11 @@ impl PreparedSubmission {
                     log.wait(output).await;
                 }
                 if response.metadata().contains_key(SPOOLED_HEADER)
-                    && (self.clusters.iter())
-                        .any(|it| has_files(it) || crate::internal::project::is_in(&it.template))
+                    && self.clusters.iter().any(|it| {
+                        let has_results = it.template.delivery.is_some()
+                            || crate::internal::project::is_in(&it.template);
+                        has_results || has_files(it)
+                    })
                     && let Some(first) = response.get_ref().clusters.first()
                 {
                     output.note(&format!(

@@ -9,6 +9,7 @@ use allotment_proto::internal::allot::{JobActionRequest, JobId, JobSelection, Li
 use super::summaries::resuming;
 use super::{BatchConnection, Connect, spool};
 use crate::internal::client::QueueCalls as _;
+use crate::internal::core::job::JobKey;
 use crate::internal::core::outside_machine::is_spooled_automatically;
 use crate::internal::job_options;
 use crate::internal::project::NOTES_PREFIX;
@@ -41,6 +42,8 @@ pub struct FetchReport {
     pub other_hosts: BTreeSet<String>,
     /// The error for a job of another user.
     pub denied: Option<anyhow::Error>,
+    /// The error for the first job whose files could not be written. Its output still waits.
+    pub unwritten: Option<anyhow::Error>,
 }
 
 /// Fetches the output of the selected jobs that have finished, oldest first.
@@ -68,7 +71,20 @@ pub async fn fetch(
             let fetched = resuming(queue, batch, async |batch, _| {
                 spool::fetch(batch, job.id).await
             });
-            if let Some(status) = fetched.await? {
+            let refusal = match fetched.await {
+                Err(error) if error.is::<std::io::Error>() => {
+                    let id = JobKey::from(&job.id);
+                    report.unwritten.get_or_insert_with(|| {
+                        anyhow::anyhow!(
+                            "{error:#}; fix that and run `allot job fetch {id}`, or discard the \
+                             output with `allot job rm {id}`"
+                        )
+                    });
+                    continue;
+                }
+                result => result?,
+            };
+            if let Some(status) = refusal {
                 denied.insert(job.id.cluster);
                 report.denied = Some(batch.call_error(&status));
                 batch.take_failure();

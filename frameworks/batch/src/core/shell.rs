@@ -174,7 +174,7 @@ pub(super) fn hold_for((step, errno): (&str, u32), spec: &JobSpec, host: &str) -
     };
     let reason = format!(
         "cannot {action} {path} on {host}: {cause}; fix that and release the job, or submit it with \
-         should_transfer_files = YES if the agent does not share these files"
+         should_transfer_files = YES (or without --workdir) if the agent does not share these files"
     );
     (code, reason)
 }

@@ -50,13 +50,13 @@ impl QueueServer {
             .0)
     }
 
-    /// Returns the selected jobs that are left in the queue and that the caller may remove. Entries
-    /// that select nothing else are removed from `selection`.
+    /// Returns the selected jobs that are left in the queue and that the caller may remove, and the
+    /// notes about their output. Entries that select nothing else are removed from `selection`.
     pub(super) async fn take_left_in_queue(
         &self,
         caller: &QueueCaller,
         selection: &mut JobSelection,
-    ) -> Result<Vec<HistoryJob>, Status> {
+    ) -> Result<(Vec<HistoryJob>, Vec<String>), Status> {
         let mut left = self.left_in_queue(Some(selection.clone())).await?;
         if selection.all() {
             left.retain(|history_job| caller.check_may_act_for(&history_job.cluster.owner).is_ok());
@@ -64,9 +64,10 @@ impl QueueServer {
         left.iter()
             .try_for_each(|history_job| caller.check_may_act_for(&history_job.cluster.owner))?;
         if left.is_empty() {
-            return Ok(left);
+            return Ok(Default::default());
         }
         let keys: BTreeSet<JobKey> = left.iter().map(|history_job| history_job.key).collect();
+        let named = BTreeSet::from_iter(selection.jobs.iter().map(JobKey::from));
         selection.jobs.retain(|id| !keys.contains(&id.into()));
         let ended = self
             .inspect(move |core| {
@@ -77,7 +78,24 @@ impl QueueServer {
             })
             .await?;
         selection.clusters.retain(|id| !ended.contains(id));
-        Ok(left)
+        // A user who stops the rest of an array expects to keep the results that it has produced.
+        let is_unfetched = |job: &HistoryJob| is_spooled_automatically(&job.cluster.template);
+        let stays = |job: &mut HistoryJob| {
+            is_unfetched(job) && !ended.contains(&job.key.cluster) && !named.contains(&job.key)
+        };
+        let mut notes = Vec::new();
+        if let n @ 1.. = left.extract_if(.., stays).count() {
+            notes.push(format!(
+                "{n} finished job(s) keep their output for `allot job fetch`; to discard it, remove \
+                 them again"
+            ));
+        }
+        if let n @ 1.. = left.iter().filter(|it| is_unfetched(it)).count() {
+            notes.push(format!(
+                "discarded the unfetched output of {n} finished job(s)"
+            ));
+        }
+        Ok((left, notes))
     }
 
     /// Removes these jobs from the queue, and deletes the spooled files of clusters that have no

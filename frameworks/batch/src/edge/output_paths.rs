@@ -17,7 +17,10 @@ pub(super) enum OutputPathError {
     EventLog { path: String, error: io::Error },
     #[error("{path} is a directory; specify a file")]
     IsDirectory { path: PathBuf },
-    #[error("directory {directory} for {path} not found; create it first")]
+    #[error(
+        "directory {directory} for {path} not found; create it first, or spool the job if its files \
+         are on a machine that the queue does not see"
+    )]
     MissingDirectory { directory: PathBuf, path: PathBuf },
     #[error(transparent)]
     ActAsOwner(io::Error),

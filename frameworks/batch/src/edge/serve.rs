@@ -307,7 +307,7 @@ impl QueueServer {
         let caller = self.authenticate(&request).await?;
         caller.check_permission(Right::Run)?;
         let mut request = request.into_inner();
-        let (left, damaged) = match action {
+        let ((left, notes), damaged) = match action {
             JobAction::Remove | JobAction::RemoveAs(_) => {
                 let left = self.take_left_in_queue(&caller, &mut request.selection);
                 (left.await?, self.damaged_spools().await?)
@@ -327,6 +327,7 @@ impl QueueServer {
             self.sweep(damaged).await?;
         }
         answer.get_mut().changed += u32::try_from(left.len()).unwrap_or(0);
+        answer.get_mut().notes = notes;
         Ok(answer)
     }
 
