@@ -13,9 +13,11 @@ use std::time::Duration;
 
 use allotment_client::enroll::{EnrollmentRequest, enroll, keep, keep_hourly, try_enroll};
 use allotment_client::{members, updates};
+use allotment_files::internal::{read_spare, replace_with_spare};
 use allotment_security::credentials::Material;
 use allotment_security::verify::fingerprint;
 use allotment_security::{Credentials, Invitation, PrincipalKind};
+use anyhow::Context as _;
 
 use crate::context::{CliContext, base_url};
 use crate::exit::CliError;
@@ -211,6 +213,9 @@ impl JoinArgs {
             .credentials
             .clone()
             .unwrap_or_else(|| directory.join(FILE));
+        if self.join.is_none() {
+            restore_if_deleted(&file)?;
+        }
         repair(&file);
         if let Some(invitation) = &self.join {
             let enrollment = EnrollmentRequest {
@@ -265,9 +270,28 @@ fn is_of_user(file: &Path) -> bool {
     identity.is_some_and(|it| it.kind == PrincipalKind::User)
 }
 
-/// Blocks. A component that runs with a user's credentials makes no copy of that user's key.
+/// Keeps a component that has lost its credentials from serving everyone without authentication.
+fn restore_if_deleted(file: &Path) -> anyhow::Result<()> {
+    let (spare, name) = (file.with_added_extension("spare"), file.display());
+    if file.exists() || !spare.exists() {
+        return Ok(());
+    }
+    let contents = read_spare(&spare).with_context(|| {
+        format!("{name} is missing, and its spare copy is damaged; pass --join with a new token")
+    })?;
+    replace_with_spare(file, &contents).with_context(|| format!("cannot restore {name}"))?;
+    output::note(&format!(
+        "{name} was missing, and has been restored from its spare copy; for new credentials, delete \
+         it and pass --join, and for an unsecured cluster, delete {} too",
+        spare.display()
+    ));
+    Ok(())
+}
+
+/// Blocks. A component that runs with a user's credentials makes no copy of that user's key. The
+/// spare of a missing file stays, because the next start may need it.
 fn repair(file: &Path) {
-    if is_of_user(file) {
+    if !file.exists() || is_of_user(file) {
         return;
     }
     match allotment_client::disk::repair_credentials(file) {

@@ -32,8 +32,8 @@ pub(crate) enum Refusal {
     #[error("{backend} sent no valid response: {cause}; see the instance's log")]
     BadResponse { backend: String, cause: String },
     #[error(
-        "{backend} did not respond within {seconds} s; make it faster, or raise its \
-         route's timeout (ALLOT_INGRESS_TIMEOUT) or `allot ingress enable --response-timeout`"
+        "{backend} did not respond within {seconds} s; make it faster, or raise an app's \
+         label ALLOT_INGRESS_TIMEOUT or `allot ingress enable --response-timeout`"
     )]
     Timeout { backend: String, seconds: u64 },
 }

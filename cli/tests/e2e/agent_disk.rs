@@ -91,10 +91,7 @@ fn a_volume_keeps_its_data_whatever_happens_to_the_agents_records() {
             for file in shell(&format!("cd agent; find {files} -size +0")).lines() {
                 let path = site.path("agent").join(file);
                 let at = random.usize(..fs::read(&path).unwrap().len());
-                // Deleting the credentials is how an operator asks for new ones.
-                if (file, kind) != ("credentials.pem", DamageKind::Deleted) {
-                    kind.apply(&path, &[at], &mut random).unwrap();
-                }
+                kind.apply(&path, &[at], &mut random).unwrap();
             }
         } else {
             shell("rm -r agent/meta; cp -a before-the-volume agent/meta");

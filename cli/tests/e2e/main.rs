@@ -41,6 +41,7 @@ mod job_failures;
 mod jobs;
 mod kubernetes;
 mod local;
+mod lost_credentials;
 mod lost_state;
 mod mapreduce;
 mod master_secret;

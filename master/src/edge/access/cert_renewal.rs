@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use allotment_client::disk::repair_credentials;
 use allotment_client::internal::store_renewed;
 use allotment_proto::allot::AuthorityRecord;
 use allotment_security::authority::AuthorityError;
@@ -325,7 +326,13 @@ async fn read_credentials(file: &Path) -> Option<Credentials> {
 }
 
 async fn write_credentials(credentials: Credentials, material: Material) -> Result<(), String> {
-    tokio::task::spawn_blocking(move || store_renewed(&credentials, material))
+    let store = move || {
+        let stored = store_renewed(&credentials, material);
+        // New files get their spare at once, because damage to them would lock everyone out.
+        let _retried_by_the_next_scrub = credentials.file().map(repair_credentials);
+        stored
+    };
+    tokio::task::spawn_blocking(store)
         .await
         .map_err(|died| died.to_string())?
         .map_err(|error| error.to_string())
