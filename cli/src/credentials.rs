@@ -329,6 +329,11 @@ async fn rejoin(
         .identity()
         .filter(|_| !known.any(|ca| ca == invitation.fingerprint))
     else {
+        output::note(&format!(
+            "--join is ignored, because this component has joined already; for new credentials, \
+             delete {} first",
+            file.display()
+        ));
         return Ok(());
     };
     let new = match enroll(invitation, enrollment).await {
@@ -356,7 +361,7 @@ async fn rejoin(
             file.display(),
             identity.cluster,
             identity.kind,
-            identity.name
+            identity.principal()
         ))
         .into());
     }
@@ -408,7 +413,7 @@ pub(crate) fn warn_if_plaintext(
     };
     output::note(&format!(
         "anyone who can reach {endpoint} has full access to this {role}, and its traffic is \
-         plaintext; run `allot secure begin` to secure the cluster"
+         plaintext; run `allot secure begin` to secure the cluster, or pass --join if it is secured"
     ));
 }
 

@@ -101,6 +101,10 @@ pub(super) fn read(work_dir: &Path) -> io::Result<RecoveredCheckpoint> {
     }
     let has_vanished =
         recovered.checkpoint.resources().is_none() && work_dir.join(super::store::ID).exists();
+    if has_vanished && recovered.numbers.is_empty() {
+        let name = directory.display();
+        (recovered.damage).push(format!("{name} has no file, so running tasks are lost"));
+    }
     if has_vanished || !recovered.damage.is_empty() {
         let (spare, _) = decode(&read_spare(&work_dir.join(SPARE_RECORD)).unwrap_or_default());
         for record in spare {

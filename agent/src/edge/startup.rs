@@ -508,7 +508,13 @@ fn read_checkpoint(
     let mut recovered = checkpoint::read(work_dir).map_err(unusable(work_dir))?;
     match store.agent_id() {
         Ok(agent) => recovered.checkpoint.or_agent(agent),
-        Err(damage) => recovered.damage.push(damage.to_string()),
+        Err(damage) => {
+            recovered.damage.push(damage.to_string());
+            if let Some(agent) = recovered.checkpoint.agent() {
+                // No reader uses the boot id in that file.
+                let _reported_again = store::write_agent_id(work_dir, agent, "");
+            }
+        }
     }
     log_recovery(&recovered, work_dir);
     Ok(recovered)

@@ -36,6 +36,11 @@ fn a_component_without_its_credentials_never_serves_plaintext() {
         let first = fs::read(&file).unwrap();
 
         site.take(name).kill_9();
+        site.add(name);
+        let log = site.process(name).stderr();
+        assert!(log.contains("--join is ignored"), "{log}");
+
+        site.take(name).kill_9();
         fs::remove_file(&file).unwrap();
         site.run(name, &[]);
         assert_eq!(get(&url).map(|it| it.0), secured, "{name}");
@@ -73,5 +78,28 @@ fn new_credentials_of_a_master_and_the_cluster_id_of_functions_are_repaired() {
         site.run(name, &[]);
         is_usable(&site);
         assert_eq!(fs::read(&file).unwrap(), intact, "{name}");
+    }
+}
+
+#[test]
+fn an_agent_reports_each_loss_of_its_records_once() {
+    let mut site = NamedProcessCluster::start(true);
+    site.add("agent");
+    site.wait_for(1, "node", "registered");
+    let meta = site.path("agent/meta");
+    eventually("the id is stored", || {
+        fs::read(meta.join("agent.json")).ok()
+    });
+    for (damage, is_reported) in [
+        (": > agent.json", true),
+        (":", false),
+        ("rm checkpoint/*", true),
+        (":", false),
+    ] {
+        site.take("agent").kill_9();
+        finish(Command::new("sh").args(["-c", damage]).current_dir(&meta)).ok();
+        site.run("agent", &[]);
+        let log = site.process("agent").stderr();
+        assert_eq!(log.contains("is lost"), is_reported, "{damage}: {log}");
     }
 }
