@@ -76,7 +76,13 @@ enum JobCommand {
     /// Remove jobs permanently
     ///
     /// Example: `allot job rm 12.3 13`
-    Rm(JobActionArgs),
+    Rm {
+        #[command(flatten)]
+        act: JobActionArgs,
+        /// Also delete the output of finished jobs that waits for `allot job fetch`
+        #[arg(long)]
+        discard_output: bool,
+    },
     /// Hold jobs: stop them and keep them in the queue until they are released
     ///
     /// Example: `allot job hold 12 --reason "wrong input"`
@@ -185,7 +191,10 @@ pub(crate) async fn run(ctx: &CliContext, args: JobArgs) -> anyhow::Result<ExitC
         JobCommand::Dag(args) => dag::run(ctx, args).await,
         JobCommand::List(args) => list::list(ctx, args).await,
         JobCommand::Show { job } => list::show(ctx, &job).await,
-        JobCommand::Rm(act) => change(ctx, JobStateChange::Remove, act).await,
+        JobCommand::Rm {
+            act,
+            discard_output,
+        } => change(ctx, JobStateChange::Remove { discard_output }, act).await,
         JobCommand::Hold(act) => change(ctx, JobStateChange::Hold, act).await,
         JobCommand::Release(act) => change(ctx, JobStateChange::Release, act).await,
         JobCommand::Edit { words } => edit(ctx, words).await,
@@ -211,7 +220,7 @@ pub(crate) async fn run(ctx: &CliContext, args: JobArgs) -> anyhow::Result<ExitC
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum JobStateChange {
-    Remove,
+    Remove { discard_output: bool },
     Hold,
     Release,
 }
@@ -225,14 +234,17 @@ async fn change(
     if act.all {
         selection.all = Some(true);
     }
-    let request = JobActionRequest {
+    let mut request = JobActionRequest {
         selection,
         reason: act.reason,
         ..JobActionRequest::default()
     };
     let batch = connect(ctx).await?;
     let (answer, done, otherwise) = match change {
-        JobStateChange::Remove => (batch.queue().remove_jobs(request).await, "removed", ""),
+        JobStateChange::Remove { discard_output } => {
+            request.discard_output = Some(discard_output);
+            (batch.queue().remove_jobs(request).await, "removed", "")
+        }
         JobStateChange::Hold => (
             batch.queue().hold_jobs(request).await,
             "held",

@@ -56,6 +56,8 @@ fn an_edit_of_files_that_the_job_would_not_get_is_rejected() {
         project.stderr.contains("does not get the results"),
         "{project:?}"
     );
+    let custom = pool.run("condor_submit -append +TimeLimit=2 plain.sub");
+    assert!(custom.stderr.contains("only a custom"), "{custom:?}");
     project.ok();
     for (job, name, value) in [
         (1, "TransferInput", "a, b"),

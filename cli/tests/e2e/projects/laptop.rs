@@ -134,14 +134,33 @@ fn first_day(site: &mut ThreeHostCluster) -> anyhow::Result<()> {
 /// Each way of removing an array whose last job still runs, and what a fetch then finds.
 fn stragglers(site: &ThreeHostCluster) -> anyhow::Result<()> {
     let laptop = &site.outside;
+    let (kept, condor_rm) = (
+        "keep their output",
+        "bash -c 'exec -a condor_rm allot \"$@\"' -",
+    );
     let cases = [
-        ("$c", "2 finished job(s) keep their output", "1 2"),
-        ("--all", "2 finished job(s) keep their output", "1 2"),
-        ("$c.3", "1 job(s) removed", "1 2"),
-        ("$c.1 $c.3", "discarded the unfetched output of 1", "2"),
+        ("allot job rm $c".to_owned(), kept, "1 2"),
         (
-            "$c; allot job rm $c",
-            "discarded the unfetched output of 2",
+            "allot job rm --all; allot job rm --all".to_owned(),
+            kept,
+            "1 2",
+        ),
+        ("allot job rm $c.3; allot job rm $c".to_owned(), kept, "1 2"),
+        ("allot job rm $c.1 $c.3".to_owned(), kept, "1 2"),
+        (
+            format!("{condor_rm} -constraint ClusterId==$c"),
+            kept,
+            "1 2",
+        ),
+        (format!("{condor_rm} $c $c || :"), kept, "1 2"),
+        (
+            "allot job rm --discard-output $c.1 $c.3".to_owned(),
+            "1 finished job(s) is deleted",
+            "2",
+        ),
+        (
+            "allot job rm --discard-output $c".to_owned(),
+            "2 finished job(s) is deleted",
             "",
         ),
     ];
@@ -154,8 +173,9 @@ fn stragglers(site: &ThreeHostCluster) -> anyhow::Result<()> {
         )))?;
         let cluster = &serde_json::from_str::<serde_json::Value>(&submitted)?["cluster"];
         let me = |script: &str| me(&format!("c={cluster}; {script}"));
+        laptop.says(&me("allot job list --wide"), "[ 1 != 3 ]")?;
         laptop.until(&me("[ $(allot job history $c | grep -c ^$c[.]) = 2 ]"))?;
-        laptop.says(&me(&format!("exec 2>&1; allot job rm {removed}")), said)?;
+        laptop.says(&me(&removed), said)?;
         let found = laptop.ok(&me("allot job fetch >&2; echo $(cat r?)"))?;
         assert_eq!(found.trim(), fetched, "{removed}");
     }

@@ -57,7 +57,10 @@ pub async fn fetch(
     let host = nix::unistd::gethostname().unwrap_or_default();
     let waiting = resuming(queue, batch, async |batch, _| list(batch, selection).await).await?;
     for jobs in waiting.chunks(REMOVAL_BATCH) {
-        let mut removal = JobActionRequest::default();
+        let mut removal = JobActionRequest {
+            discard_output: Some(true),
+            ..JobActionRequest::default()
+        };
         for job in jobs {
             match (&job.host, scope) {
                 _ if denied.contains(&job.id.cluster) => continue,
@@ -77,7 +80,7 @@ pub async fn fetch(
                     report.unwritten.get_or_insert_with(|| {
                         anyhow::anyhow!(
                             "{error:#}; fix that and run `allot job fetch {id}`, or discard the \
-                             output with `allot job rm {id}`"
+                             output with `allot job rm --discard-output {id}`"
                         )
                     });
                     continue;

@@ -34,6 +34,18 @@ fn is_command(name: &str) -> bool {
     }
 }
 
+/// The warning for a new job's custom attribute that has the name of an option.
+pub(super) fn submitted_attribute_note(spec: &JobSpec) -> Option<String> {
+    let mut attributes = spec.attributes.iter().flat_map(|list| &list.items);
+    let name = attributes
+        .find_map(|it| job_options::option_named(&it.name))?
+        .name;
+    Some(format!(
+        "{name} is only a custom attribute, as in HTCondor; the option of that name needs a flag of \
+         `allot job run` or `sbatch`, or `options` over gRPC"
+    ))
+}
+
 /// The first case of each kind among the edited jobs.
 #[derive(Debug, Default)]
 struct FileNotes {

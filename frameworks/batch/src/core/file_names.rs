@@ -5,6 +5,7 @@ use std::iter::repeat_n;
 
 use allotment_proto::internal::allot::{ClusterSubmission, FileTransfer, JobSpec};
 
+use super::edit_notes::submitted_attribute_note;
 use super::job::{JobKey, file_transfer};
 use super::launch::base_name;
 use super::output_transfer::named_destinations;
@@ -118,10 +119,11 @@ pub(crate) fn submission_notes(clusters: &[ClusterSubmission]) -> Vec<String> {
             .zip(changes)
             .map(|(proc, it)| spec::of_proc(&cluster.template, it, proc))
     });
-    let (mut own, mut shared) = (None, SharedOutputs::default());
+    let (mut own, mut custom, mut shared) = (None, None, SharedOutputs::default());
     // The jobs have no ids yet.
     for (proc, job) in (0..).zip(jobs.take(JOBS_COMPARED)) {
         own = own.or_else(|| job_note(&job));
+        custom = custom.or_else(|| submitted_attribute_note(&job));
         shared.add(JobKey { cluster: 0, proc }, None, &job);
     }
     let shared = shared.found.map(|(_, _, path)| {
@@ -131,5 +133,5 @@ pub(crate) fn submission_notes(clusters: &[ClusterSubmission]) -> Vec<String> {
             spec::PROC_PLACEHOLDER
         )
     });
-    own.into_iter().chain(shared).collect()
+    own.into_iter().chain(shared).chain(custom).collect()
 }

@@ -157,11 +157,12 @@ impl QueueCore {
                     BatchJobState::Idle | BatchJobState::Held { .. } => idle += 1,
                 }
             }
+            let index = cluster.array.as_ref().map_or(0, |it| it.bounds().0);
             JobClusterView {
                 cluster: *id,
                 owner: cluster.owner.to_string(),
                 batch_name: cluster.batch_name.to_string(),
-                command: command(&spec::of_proc(&cluster.template, None, 0)),
+                command: command(&spec::of_proc(&cluster.template, None, index)),
                 submitted_at: cluster.submitted.as_secs_f64(),
                 total: cluster.total,
                 idle,

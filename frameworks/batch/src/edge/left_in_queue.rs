@@ -7,7 +7,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_proto::internal::allot::{FilePiece, JobSelection, ListHistoryRequest};
+use allotment_proto::internal::allot::{
+    FilePiece, JobActionRequest, JobSelection, ListHistoryRequest,
+};
 use tonic::Status;
 
 use super::http::Streamed;
@@ -51,12 +53,13 @@ impl QueueServer {
     }
 
     /// Returns the selected jobs that are left in the queue and that the caller may remove, and the
-    /// notes about their output. Entries that select nothing else are removed from `selection`.
+    /// notes about their output. Entries that select nothing else are removed from the selection.
     pub(super) async fn take_left_in_queue(
         &self,
         caller: &QueueCaller,
-        selection: &mut JobSelection,
+        request: &mut JobActionRequest,
     ) -> Result<(Vec<HistoryJob>, Vec<String>), Status> {
+        let selection = &mut request.selection;
         let mut left = self.left_in_queue(Some(selection.clone())).await?;
         if selection.all() {
             left.retain(|history_job| caller.check_may_act_for(&history_job.cluster.owner).is_ok());
@@ -78,21 +81,27 @@ impl QueueServer {
             })
             .await?;
         selection.clusters.retain(|id| !ended.contains(id));
-        // A user who stops the rest of an array expects to keep the results that it has produced.
-        let is_unfetched = |job: &HistoryJob| is_spooled_automatically(&job.cluster.template);
+        // With files that the queue sees, a removal would leave the results of finished jobs too.
         let stays = |job: &mut HistoryJob| {
-            is_unfetched(job) && !ended.contains(&job.key.cluster) && !named.contains(&job.key)
+            let template = &job.cluster.template;
+            is_spooled_automatically(template)
+                && policy_text(template, "LeaveJobInQueue").is_none()
+                && !(request.discard_output).unwrap_or_else(|| named.contains(&job.key))
         };
         let mut notes = Vec::new();
         if let n @ 1.. = left.extract_if(.., stays).count() {
             notes.push(format!(
-                "{n} finished job(s) keep their output for `allot job fetch`; to discard it, remove \
-                 them again"
+                "{n} finished job(s) keep their output for `allot job fetch`; to delete it, run \
+                 `allot job rm --discard-output`"
             ));
         }
-        if let n @ 1.. = left.iter().filter(|it| is_unfetched(it)).count() {
+        // Once a spooled cluster has ended, its removal is the usual step after the download.
+        let is_early = |job: &&HistoryJob| {
+            job.cluster.template.spool.is_some() && !ended.contains(&job.key.cluster)
+        };
+        if let n @ 1.. = left.iter().filter(is_early).count() {
             notes.push(format!(
-                "discarded the unfetched output of {n} finished job(s)"
+                "the stored output of {n} finished job(s) is deleted"
             ));
         }
         Ok((left, notes))

@@ -309,7 +309,7 @@ impl QueueServer {
         let mut request = request.into_inner();
         let ((left, notes), damaged) = match action {
             JobAction::Remove | JobAction::RemoveAs(_) => {
-                let left = self.take_left_in_queue(&caller, &mut request.selection);
+                let left = self.take_left_in_queue(&caller, &mut request);
                 (left.await?, self.damaged_spools().await?)
             }
             _ => Default::default(),

@@ -59,6 +59,7 @@ async fn remove(batch: &mut BatchConnection, selection: JobSelection) -> anyhow:
     let mut request = Request::new(JobActionRequest {
         selection,
         reason: Some(format!("{} ran scancel", current_user())),
+        discard_output: Some(false),
         ..JobActionRequest::default()
     });
     request
