@@ -79,7 +79,8 @@ enum JobCommand {
     Rm {
         #[command(flatten)]
         act: JobActionArgs,
-        /// Also delete the output of finished jobs that waits for `allot job fetch`
+        /// Also delete the output of finished jobs that waits for `allot job fetch`; that of
+        /// `condor_submit -spool` is always deleted
         #[arg(long)]
         discard_output: bool,
     },

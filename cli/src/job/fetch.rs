@@ -103,6 +103,7 @@ fn other_hosts(report: &FetchReport) -> Option<String> {
 }
 
 fn print_notes(report: &FetchReport, selection: &JobSelection) {
+    report.notes.iter().for_each(|note| output::note(note));
     // The queue may have delivered the results itself, to a project around the current directory.
     let (mut places, current) = (
         report.clusters.clone(),

@@ -182,6 +182,31 @@ fn stragglers(site: &ThreeHostCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The oracle is a shared file system, on which the last write to a file wins.
+fn late_fetches(site: &ThreeHostCluster) -> anyhow::Result<()> {
+    let functions = r#"run() { allot job run --cpus 0.1 --stdout out "$@" >&2; }
+        ended() { run -- echo $1; until [ "$(allot -o json job list)" = "[]" ]; do sleep 0.1; done; }"#;
+    for (n, (history, expected)) in [
+        ("echo mine > out; ended old", "old"),
+        ("ended old; ended new", "new"),
+        ("ended old; sleep 0.1; echo mine > out", "mine old"),
+        ("ended old; sleep 0.1; echo old > out", "old"),
+        ("ended old; run --wait -- echo new", "new old"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let script = format!(
+            "{functions}; mkdir ../late{n}; cd ../late{n}; {history}
+            allot job fetch 2> said >&2; echo $(cat out*) $(grep -c 'out stays' said)"
+        );
+        let found = site.outside.ok(&by(USER, &script))?;
+        let n_notes = expected.matches(' ').count();
+        assert_eq!(found.trim(), format!("{expected} {n_notes}"), "{history}");
+    }
+    Ok(())
+}
+
 fn unwritable_directory(site: &ThreeHostCluster) -> anyhow::Result<()> {
     let (laptop, me) = (&site.outside, |script: &str| by(USER, script));
     let submit = "allot job run --no-project --cpus 0.1";
@@ -214,6 +239,7 @@ fn a_user_on_a_laptop_fixes_a_bug_runs_100_variants_and_later_has_all_results() 
     let mut site = start().unwrap();
     first_day(&mut site).unwrap();
     stragglers(&site).unwrap();
+    late_fetches(&site).unwrap();
     unwritable_directory(&site).unwrap();
     from_replicas(&site).unwrap();
 }

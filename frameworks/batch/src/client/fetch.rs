@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::io::BufRead as _;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use allotment_proto::internal::allot::{JobActionRequest, JobId, JobSelection, ListHistoryRequest};
 
+use super::newer_files::NewerFiles;
 use super::summaries::resuming;
 use super::{BatchConnection, Connect, spool};
 use crate::internal::client::QueueCalls as _;
@@ -18,6 +20,8 @@ use crate::internal::project::NOTES_PREFIX;
 const REMOVAL_BATCH: usize = 500;
 /// How many notes of a cluster are returned. With more, their file stays.
 const NOTES_MAX: usize = 10;
+/// How far this machine's clock may be ahead of the queue's.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(10);
 
 /// Whose output is fetched. A path means a file of the submit machine, so the default is that one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,6 +42,8 @@ pub struct FetchReport {
     pub n_jobs: usize,
     /// Each cluster that was fetched, with its directory.
     pub clusters: BTreeSet<(u32, PathBuf)>,
+    /// One for each file that has stayed, because it is newer than a job's.
+    pub notes: Vec<String>,
     /// The machines of the jobs that were skipped.
     pub other_hosts: BTreeSet<String>,
     /// The error for a job of another user.
@@ -55,6 +61,12 @@ pub async fn fetch(
 ) -> anyhow::Result<FetchReport> {
     let (mut report, mut denied) = (FetchReport::default(), BTreeSet::new());
     let host = nix::unistd::gethostname().unwrap_or_default();
+    let newer = tokio::sync::Mutex::new(NewerFiles::default());
+    // At the end of a wait, the jobs have just ended, and a fast clock would make old files look new.
+    let margin = match scope {
+        FetchScope::Automatic => CLOCK_SKEW_MAX,
+        _ => Duration::ZERO,
+    };
     let waiting = resuming(queue, batch, async |batch, _| list(batch, selection).await).await?;
     for jobs in waiting.chunks(REMOVAL_BATCH) {
         let mut removal = JobActionRequest {
@@ -71,8 +83,9 @@ pub async fn fetch(
                 }
                 _ => {}
             }
+            newer.lock().await.ended = job.ended.map(|it| it + margin);
             let fetched = resuming(queue, batch, async |batch, _| {
-                spool::fetch(batch, job.id).await
+                spool::fetch(batch, job.id, &mut *newer.lock().await).await
             });
             let refusal = match fetched.await {
                 Err(error) if error.is::<std::io::Error>() => {
@@ -101,6 +114,7 @@ pub async fn fetch(
         report.n_jobs += removal.selection.jobs.len();
         remove(queue, batch, removal).await?;
     }
+    report.notes = newer.into_inner().notes;
     Ok(report)
 }
 
@@ -154,6 +168,7 @@ struct SpooledJob {
     host: Option<String>,
     is_automatic: bool,
     directory: PathBuf,
+    ended: Option<SystemTime>,
 }
 
 async fn list(
@@ -174,6 +189,8 @@ async fn list(
                 is_automatic: is_spooled_automatically(&spec),
                 host: job_options::of(&spec).submit_host.clone(),
                 directory: spec.initial_dir().into(),
+                ended: (job.ended_at)
+                    .and_then(|it| UNIX_EPOCH.checked_add(Duration::try_from_secs_f64(it).ok()?)),
             })
         }));
         if !page.more {

@@ -12,6 +12,7 @@ use allotment_proto::internal::allot::{
 use anyhow::Context as _;
 
 use super::BatchConnection;
+use super::newer_files::NewerFiles;
 use crate::file_chunks::{self, CHUNK_BYTES_MAX, FileChunks};
 use crate::internal::client::QueueCalls as _;
 use crate::internal::core::outside_machine::{self, AUTOMATIC_SPOOL, OutsideRejection};
@@ -136,18 +137,19 @@ pub(super) async fn send_rows(
 pub(crate) async fn fetch(
     batch: &mut BatchConnection,
     job: JobId,
+    newer: &mut NewerFiles,
 ) -> anyhow::Result<Option<tonic::Status>> {
     let mut pieces = match batch.queue().fetch_output(ShowJobRequest { job }).await {
         Err(status) if status.code() == tonic::Code::PermissionDenied => return Ok(Some(status)),
         answer => answer.map_err(|s| batch.call_error(&s))?.into_inner(),
     };
     while let Some(piece) = pieces.message().await.map_err(|s| batch.call_error(&s))? {
-        write_chunk(&piece, job).with_context(|| format!("cannot write {}", piece.path))?;
+        write_chunk(&piece, job, newer).with_context(|| format!("cannot write {}", piece.path))?;
     }
     Ok(None)
 }
 
-fn write_chunk(piece: &FilePiece, job: JobId) -> io::Result<()> {
+fn write_chunk(piece: &FilePiece, job: JobId, newer: &mut NewerFiles) -> io::Result<()> {
     let path = Path::new(&piece.path);
     if piece.folder() {
         return std::fs::DirBuilder::new()
@@ -186,7 +188,7 @@ fn write_chunk(piece: &FilePiece, job: JobId) -> io::Result<()> {
             std::fs::remove_file(temporary)?;
             return archive.unpack(file, &root).map_err(io::Error::other);
         }
-        std::fs::rename(temporary, target)?;
+        std::fs::rename(&temporary, newer.destination(job, &temporary, target))?;
     }
     Ok(())
 }

@@ -221,7 +221,7 @@ impl JobActionRun {
             reason: self.reason.clone(),
             hold_subcode: self.subcode,
             fast: Some(self.is_fast),
-            discard_output: Some(false),
+            discard_output: Some(self.is_forced),
         };
         let is_nothing = selection == JobSelection::default();
         let answer = match (&self.changes, self.tool) {

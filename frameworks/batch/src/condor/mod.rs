@@ -260,7 +260,8 @@ async fn transfer_data(
         return Err(BatchClientError::NotFound(text).into());
     }
     for (JobView { cluster, proc, .. }, _) in completed {
-        let refused = spool::fetch(&mut batch, JobId { cluster, proc }).await?;
+        let refused =
+            spool::fetch(&mut batch, JobId { cluster, proc }, &mut Default::default()).await?;
         if let Some(status) = refused.filter(|_| !args.positional.is_empty()) {
             return Err(batch.call_error(&status));
         }

@@ -95,11 +95,7 @@ impl QueueServer {
                  `allot job rm --discard-output`"
             ));
         }
-        // Once a spooled cluster has ended, its removal is the usual step after the download.
-        let is_early = |job: &&HistoryJob| {
-            job.cluster.template.spool.is_some() && !ended.contains(&job.key.cluster)
-        };
-        if let n @ 1.. = left.iter().filter(is_early).count() {
+        if let n @ 1.. = spools(&left).count() {
             notes.push(format!(
                 "the stored output of {n} finished job(s) is deleted"
             ));
