@@ -92,7 +92,7 @@ impl QueueServer {
         if let n @ 1.. = left.extract_if(.., stays).count() {
             notes.push(format!(
                 "{n} finished job(s) keep their output for `allot job fetch`; to delete it, run \
-                 `allot job rm --discard-output`"
+                 `allot job rm --discard-output` with their ids"
             ));
         }
         if let n @ 1.. = spools(&left).count() {
