@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use allotment_batch::internal::client::QueueCalls as _;
-use allotment_batch::internal::client::fetch::{FetchReport, FetchScope, fetch, take_notes};
+use allotment_batch::internal::client::fetch::{
+    FetchOutcome, FetchReport, FetchScope, fetch, take_notes,
+};
 use allotment_batch::internal::client::{BatchConnection, Connect as _};
 use allotment_proto::allot::{JobSelection, WaitJobsRequest};
 use serde_json::json;
@@ -13,6 +16,9 @@ use serde_json::json;
 use crate::context::CliContext;
 use crate::exit::usage;
 use crate::output;
+
+/// At the end of a wait the jobs have just ended, so a fast clock would make old files look new.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(10);
 
 /// Arguments of `allot job fetch`.
 #[derive(Debug, clap::Args)]
@@ -37,9 +43,10 @@ pub(super) async fn run(ctx: &CliContext, args: JobFetchArgs) -> anyhow::Result<
         true => None,
         false => Some(count_unfinished(&mut batch, &selection).await?),
     };
-    let report = fetch(ctx, &mut batch, &selection, scope).await?;
-    print_notes(&report, &selection);
-    if let Some(error) = report.unwritten {
+    let outcome = fetch(ctx, &mut batch, &selection, scope, Some(Duration::ZERO)).await?;
+    print_notes(&outcome, &selection);
+    let report = outcome.report;
+    if let Some(error) = outcome.unwritten {
         let n = report.n_jobs;
         return Err(error.context(format!("fetched the output of only {n} job(s)")));
     }
@@ -88,10 +95,11 @@ pub(super) async fn after_wait(
     batch: &mut BatchConnection,
     selection: &JobSelection,
 ) -> anyhow::Result<()> {
-    let report = fetch(ctx, batch, selection, FetchScope::Automatic).await?;
-    print_notes(&report, selection);
-    other_hosts(&report).inspect(|it| output::note(it));
-    report.unwritten.map_or(Ok(()), Err)
+    let margin = Some(CLOCK_SKEW_MAX);
+    let outcome = fetch(ctx, batch, selection, FetchScope::Automatic, margin).await?;
+    print_notes(&outcome, selection);
+    other_hosts(&outcome.report).inspect(|it| output::note(it));
+    outcome.unwritten.map_or(Ok(()), Err)
 }
 
 fn other_hosts(report: &FetchReport) -> Option<String> {
@@ -102,11 +110,11 @@ fn other_hosts(report: &FetchReport) -> Option<String> {
     ))
 }
 
-fn print_notes(report: &FetchReport, selection: &JobSelection) {
-    report.notes.iter().for_each(|note| output::note(note));
+fn print_notes(outcome: &FetchOutcome, selection: &JobSelection) {
+    outcome.notes.iter().for_each(|note| output::note(note));
     // The queue may have delivered the results itself, to a project around the current directory.
     let (mut places, current) = (
-        report.clusters.clone(),
+        outcome.report.clusters.clone(),
         std::env::current_dir().unwrap_or_default(),
     );
     let named = selection.jobs.iter().map(|it| &it.cluster);

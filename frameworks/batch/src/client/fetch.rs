@@ -20,8 +20,6 @@ use crate::internal::project::NOTES_PREFIX;
 const REMOVAL_BATCH: usize = 500;
 /// How many notes of a cluster are returned. With more, their file stays.
 const NOTES_MAX: usize = 10;
-/// How far this machine's clock may be ahead of the queue's.
-const CLOCK_SKEW_MAX: Duration = Duration::from_secs(10);
 
 /// Whose output is fetched. A path means a file of the submit machine, so the default is that one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,31 +40,35 @@ pub struct FetchReport {
     pub n_jobs: usize,
     /// Each cluster that was fetched, with its directory.
     pub clusters: BTreeSet<(u32, PathBuf)>,
-    /// One for each file that has stayed, because it is newer than a job's.
-    pub notes: Vec<String>,
     /// The machines of the jobs that were skipped.
     pub other_hosts: BTreeSet<String>,
     /// The error for a job of another user.
     pub denied: Option<anyhow::Error>,
+}
+
+/// A report, and the files that have not arrived at their paths.
+#[derive(Debug)]
+pub struct FetchOutcome {
+    pub report: FetchReport,
+    /// One for each file that has stayed, because it is newer than a job's.
+    pub notes: Vec<String>,
     /// The error for the first job whose files could not be written. Its output still waits.
     pub unwritten: Option<anyhow::Error>,
 }
 
-/// Fetches the output of the selected jobs that have finished, oldest first.
+/// Fetches the output of the selected jobs that have finished, oldest first. A file stays if it has
+/// changed more than `margin` after its job ended.
 pub async fn fetch(
     queue: &dyn Connect,
     batch: &mut BatchConnection,
     selection: &JobSelection,
     scope: FetchScope,
-) -> anyhow::Result<FetchReport> {
+    margin: Option<Duration>,
+) -> anyhow::Result<FetchOutcome> {
     let (mut report, mut denied) = (FetchReport::default(), BTreeSet::new());
     let host = nix::unistd::gethostname().unwrap_or_default();
     let newer = tokio::sync::Mutex::new(NewerFiles::default());
-    // At the end of a wait, the jobs have just ended, and a fast clock would make old files look new.
-    let margin = match scope {
-        FetchScope::Automatic => CLOCK_SKEW_MAX,
-        _ => Duration::ZERO,
-    };
+    let mut unwritten = None;
     let waiting = resuming(queue, batch, async |batch, _| list(batch, selection).await).await?;
     for jobs in waiting.chunks(REMOVAL_BATCH) {
         let mut removal = JobActionRequest {
@@ -83,14 +85,14 @@ pub async fn fetch(
                 }
                 _ => {}
             }
-            newer.lock().await.ended = job.ended.map(|it| it + margin);
+            newer.lock().await.ended = job.ended.zip(margin).map(|(at, margin)| at + margin);
             let fetched = resuming(queue, batch, async |batch, _| {
                 spool::fetch(batch, job.id, &mut *newer.lock().await).await
             });
             let refusal = match fetched.await {
                 Err(error) if error.is::<std::io::Error>() => {
                     let id = JobKey::from(&job.id);
-                    report.unwritten.get_or_insert_with(|| {
+                    unwritten.get_or_insert_with(|| {
                         anyhow::anyhow!(
                             "{error:#}; fix that and run `allot job fetch {id}`, or discard the \
                              output with `allot job rm --discard-output {id}`"
@@ -114,8 +116,11 @@ pub async fn fetch(
         report.n_jobs += removal.selection.jobs.len();
         remove(queue, batch, removal).await?;
     }
-    report.notes = newer.into_inner().notes;
-    Ok(report)
+    Ok(FetchOutcome {
+        report,
+        notes: newer.into_inner().notes,
+        unwritten,
+    })
 }
 
 async fn remove(

@@ -13,7 +13,7 @@ use super::records::StoredEnd;
 use super::twin::{convert, copy, update};
 use crate::internal::client::history::HistoryJobRequest;
 use crate::internal::client::submit::SubmitFileSource;
-use crate::internal::client::{self, CommandOutput, Connect, failover};
+use crate::internal::client::{self, BatchConnection, CommandOutput, Connect, failover, fetch};
 use crate::internal::command_job::{self, CommandJob, CommandJobError};
 use crate::internal::core::job::{self, JobKey};
 use crate::internal::core::spool::{self, JobFileAccess};
@@ -178,4 +178,15 @@ impl From<&JobSpec> for HistoryJobRequest {
     fn from(job: &JobSpec) -> Self {
         Self::from(&copy::<_, allotment_proto::internal::allot::JobSpec>(job))
     }
+}
+
+/// Fetches the output of the selected jobs that have finished, oldest first.
+pub async fn fetch(
+    queue: &dyn Connect,
+    batch: &mut BatchConnection,
+    selection: &allotment_proto::allot::JobSelection,
+    scope: fetch::FetchScope,
+) -> anyhow::Result<fetch::FetchReport> {
+    let outcome = fetch::fetch(queue, batch, selection, scope, None).await?;
+    outcome.unwritten.map_or(Ok(outcome.report), Err)
 }

@@ -19,9 +19,8 @@ pub mod client {
         pub use crate::internal::client::failover::Reconnection;
     }
     pub mod fetch {
-        pub use crate::internal::client::fetch::{
-            FetchReport, FetchScope, fetch, is_waiting, take_notes,
-        };
+        pub use crate::compat::functions::fetch;
+        pub use crate::internal::client::fetch::{FetchReport, FetchScope, is_waiting, take_notes};
     }
     pub mod history {
         pub use crate::internal::client::history::HistoryJobRequest;
