@@ -263,7 +263,14 @@ async fn a_replaced_disk_and_a_removed_master_rejoin_as_new_members() {
     let change = allot::ChangeMastersRequest {
         change: Some(change),
     };
-    client.change(change).await.unwrap();
+    // Raft forgets who has responded at each check of its quorum, until the next heartbeat.
+    let removed = async {
+        while let Err(status) = client.change(change.clone()).await {
+            assert!(status.message().contains("would lose quorum"), "{status}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(TEST_TIMEOUT, removed).await.unwrap();
     let ended = tokio::time::timeout(TEST_TIMEOUT, second.wait())
         .await
         .unwrap();
