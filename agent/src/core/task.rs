@@ -667,12 +667,7 @@ impl AgentTask {
         reports_killing: bool,
         effects: &mut Vec<AgentEffect>,
     ) {
-        if let AgentTaskPhase::Running {
-            complete_by: Some(at),
-            ..
-        } = self.phase
-            && at <= now
-        {
+        if self.time_limit_deadline().is_some_and(|at| at <= now) {
             let request = TaskKillRequest {
                 grace: self.kill_policy_grace().unwrap_or(grace),
                 reason: TaskKillReason::MaxCompletionTime,
@@ -708,10 +703,19 @@ impl AgentTask {
         }
     }
 
+    /// When it is killed for its time limit. A recovered task may have finished while no agent was
+    /// running, so its limit waits until its container is reported.
+    const fn time_limit_deadline(&self) -> Option<Timestamp> {
+        match self.phase {
+            AgentTaskPhase::Running { complete_by, .. } if !self.recovering => complete_by,
+            _ => None,
+        }
+    }
+
     /// When [`Self::run_due_work`] next has something to do.
     pub(super) fn next_deadline(&self, is_registered: bool) -> Option<Timestamp> {
         let phase = match self.phase {
-            AgentTaskPhase::Running { complete_by, .. } => complete_by,
+            AgentTaskPhase::Running { .. } => self.time_limit_deadline(),
             AgentTaskPhase::Killing { destroy_at, .. } => destroy_at,
             AgentTaskPhase::Starting { .. } | AgentTaskPhase::Hosted | AgentTaskPhase::Ended => {
                 None

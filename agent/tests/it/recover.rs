@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use allotment_agent::internal::core::{
-    AgentCore, AgentEffect, AgentInput, ContainerOutcome, SandboxId, SandboxOwner,
+    AgentCore, AgentEffect, AgentInput, ContainerId, ContainerOutcome, SandboxId, SandboxOwner,
 };
 use allotment_proto::internal::allot;
 use allotment_proto::internal::allot::master_message::Message as MasterMessageKind;
@@ -178,8 +178,8 @@ fn a_task_killed_before_it_began_is_not_begun_by_the_next_run() {
     assert_eq!(end.reason(), Reason::TaskKilledDuringLaunch);
 }
 
-#[test]
-fn a_tasks_time_limit_keeps_running_while_the_agent_is_down() {
+/// An agent that has just returned, a second after the time limit of its task `t`.
+fn back_after_a_time_limit() -> (AgentCoreFixture, ContainerId) {
     let mut a = AgentCoreFixture::registered();
     let mut info = task("t", "cpus:1");
     info.max_completion_time = Some(allotment_proto::mesos::DurationInfo {
@@ -191,9 +191,28 @@ fn a_tasks_time_limit_keeps_running_while_the_agent_is_down() {
     a.acknowledged_update("t", TaskState::TaskRunning);
     a.now = a.now + secs(61);
     a.dies_and_returns();
+    (a, container)
+}
+
+#[test]
+fn a_task_that_exits_by_itself_while_the_agent_is_down_has_not_reached_its_time_limit() {
+    for (code, state) in [(0, TaskState::TaskFinished), (3, TaskState::TaskFailed)] {
+        let (mut a, container) = back_after_a_time_limit();
+        a.is_back();
+        a.exits(&container, code);
+        let end = a.acknowledged_update("t", state);
+        assert_ne!(end.reason(), Reason::MaxCompletionTimeReached);
+        a.nothing_else();
+    }
+}
+
+#[test]
+fn a_tasks_time_limit_keeps_running_while_the_agent_is_down() {
+    let (mut a, container) = back_after_a_time_limit();
+    a.is_back();
+    a.started(&container);
     assert_eq!(a.next(), AgentEffect::Terminate(container.clone()));
     a.exits(&container, 143);
-    a.is_back();
     let end = a.acknowledged_update("t", TaskState::TaskFailed);
     assert_eq!(end.reason(), Reason::MaxCompletionTimeReached);
 }
