@@ -79,8 +79,7 @@ enum JobCommand {
     Rm {
         #[command(flatten)]
         act: JobActionArgs,
-        /// Also delete the output of finished jobs that waits for `allot job fetch`; that of
-        /// `condor_submit -spool` is always deleted
+        /// Also delete the output of finished jobs that waits for `allot job fetch`
         #[arg(long)]
         discard_output: bool,
     },

@@ -17,9 +17,6 @@ use crate::context::CliContext;
 use crate::exit::usage;
 use crate::output;
 
-/// At the end of a wait the jobs have just ended, so a fast clock would make old files look new.
-const CLOCK_SKEW_MAX: Duration = Duration::from_secs(10);
-
 /// Arguments of `allot job fetch`.
 #[derive(Debug, clap::Args)]
 pub(super) struct JobFetchArgs {
@@ -89,14 +86,15 @@ async fn count_unfinished(
     Ok(first.total().saturating_sub(first.ended_before()))
 }
 
-/// Fetches the output of awaited jobs, if the queue could not write it to this machine itself.
+/// Fetches the output of awaited jobs, if the queue could not write it to this machine itself. A
+/// file stays if it has changed more than `margin` after its job ended.
 pub(super) async fn after_wait(
     ctx: &CliContext,
     batch: &mut BatchConnection,
     selection: &JobSelection,
+    margin: Duration,
 ) -> anyhow::Result<()> {
-    let margin = Some(CLOCK_SKEW_MAX);
-    let outcome = fetch(ctx, batch, selection, FetchScope::Automatic, margin).await?;
+    let outcome = fetch(ctx, batch, selection, FetchScope::Automatic, Some(margin)).await?;
     print_notes(&outcome, selection);
     other_hosts(&outcome.report).inspect(|it| output::note(it));
     outcome.unwritten.map_or(Ok(()), Err)

@@ -17,6 +17,8 @@ use crate::queue::failures;
 
 /// If no job ends for this long, the command checks whether any still can.
 const HELD_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// A submission's wait ends right after its jobs, so a fast clock would make old files look new.
+pub(super) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(10);
 
 /// What a wait does when only held jobs remain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,15 +32,24 @@ pub(super) async fn wait(ctx: &CliContext, jobs: &[String]) -> anyhow::Result<Ex
     let request = WaitJobsRequest {
         selection: selection(jobs)?,
     };
-    until_ended(ctx, request, WhenHeld::KeepWaiting, json!({})).await
+    until_ended(
+        ctx,
+        request,
+        WhenHeld::KeepWaiting,
+        Duration::ZERO,
+        json!({}),
+    )
+    .await
 }
 
 /// Waits until all jobs have ended; exit code 1 when one of them did not succeed. The wait
 /// continues at the next leader. In JSON, the counts and the failures are added to `result`.
+/// `margin` is that of [`super::fetch::after_wait`].
 pub(super) async fn until_ended(
     ctx: &CliContext,
     request: WaitJobsRequest,
     when_held: WhenHeld,
+    margin: Duration,
     mut result: Value,
 ) -> anyhow::Result<ExitCode> {
     let mut batch = ctx.connect_for_retries().await?;
@@ -66,6 +77,7 @@ pub(super) async fn until_ended(
         ctx,
         &mut batch,
         &request.selection,
+        margin,
     ))
     .await?;
     output::done(ctx.output, result, &message)?;

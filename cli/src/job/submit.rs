@@ -24,7 +24,7 @@ use anyhow::Context as _;
 use serde_json::json;
 
 use super::StdioOutput;
-use super::follow::{WhenHeld, until_ended};
+use super::follow::{CLOCK_SKEW_MAX, WhenHeld, until_ended};
 use super::schedule::{self, ScheduleFlags};
 use crate::amount;
 use crate::context::CliContext;
@@ -317,7 +317,7 @@ async fn report_submitted(
     };
     let mut request = WaitJobsRequest::default();
     request.selection.clusters = clusters;
-    until_ended(ctx, request, when_held, result).await
+    until_ended(ctx, request, when_held, CLOCK_SKEW_MAX, result).await
 }
 
 /// A size as in a submit file, or as in the other commands.

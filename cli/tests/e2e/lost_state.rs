@@ -342,7 +342,7 @@ fn a_lost_spooled_file_fails_its_job_and_the_backups_until_the_job_is_removed() 
             backup.stderr.contains("is missing or damaged"),
             "{case}: {backup:?}"
         );
-        site.allot(&["job", "rm", &id]).ok();
+        site.allot(&["job", "rm", "--discard-output", &id]).ok();
         site.allot(&["backup", "file"]).ok();
     }
 }

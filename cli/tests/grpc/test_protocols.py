@@ -21,6 +21,7 @@ from google.protobuf import any_pb2, descriptor_pb2
 ROOT = Path(__file__).resolve().parents[3]
 SERVERS = json.loads(os.environ["ALLOT_TEST_SERVERS"])
 TIMEOUT = 60
+CHUNK = 1024 * 1024
 # These files derive messages by hand. They are stored, passed within one machine, or sent as opaque bytes.
 NOT_ON_THE_WIRE = (
     "agent/containerizer/src/",
@@ -427,6 +428,41 @@ class JobOptions(unittest.TestCase):
         self.assertEqual(wait({"jobs": [failed, failed]}), (1, 1))
         self.assertRaisesRegex(grpc.RpcError, "NOT_FOUND", wait, {"clusters": [reserved], "jobs": [{**failed, "proc": 9}]})
         self.assertRaisesRegex(grpc.RpcError, "ALREADY_EXISTS", self.submit, script, [{"count": 2}], reserved)
+
+    def upload(self, spool, path, data):
+        for offset in range(0, len(data) + 1, CHUNK):
+            piece = {"path": path, "mode": 0o644, "offset": offset, "data": data[offset : offset + CHUNK]}
+            self.queue.SpoolFiles(self.batch.SpoolFilesRequest(spool=spool, pieces=[piece]), timeout=TIMEOUT)
+
+    def test_a_spooled_job_keeps_its_input_and_its_output(self):
+        versions = [b"", b"a", b"b", b"ab", b"a" * (CHUNK + 1), b"a" * (CHUNK + 2), b"a" * CHUNK + b"b"]
+        for number, first in enumerate(versions):
+            spool = f"inputs{number}"
+            self.upload(spool, "/far/in", b"replaced before the submission")
+            self.upload(spool, "/far/in", first)
+            job = {"executable": "/bin/cat", "transfer_executable": False, "initial_dir": "/far", "spool": spool}
+            cluster = self.submit({**job, "input": "/far/in", "output": "/far/out", "log": "/far/log"}, [{"count": 1}])
+            selection = {"clusters": [cluster]}
+            for second in versions:
+                if second != first:
+                    self.assertRaisesRegex(grpc.RpcError, "new spool name", self.upload, spool, "/far/in", second)
+            self.upload(spool, "/far/in", first)
+            self.upload(spool, "/far/other", versions[-1])
+            self.edit(selection, {"log": "/far/log", "priority": 1})
+            self.assertRaisesRegex(grpc.RpcError, "event log", self.edit, selection, {"log": "/far/elsewhere"})
+            self.queue.ReleaseJobs(self.batch.JobActionRequest(selection=selection), timeout=TIMEOUT)
+            with tempfile.TemporaryDirectory() as home:
+                command = [os.environ["ALLOT_TEST_BINARY"], "job", "wait", str(cluster)]
+                variables = {"ALLOT_MASTER": SERVERS["master"], "HOME": home}
+                said = subprocess.check_output(command, env=variables, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT)
+            self.assertIn("allot job fetch", said)
+
+            self.queue.RemoveJobs(self.batch.JobActionRequest(selection=selection, discard_output=False), timeout=TIMEOUT)
+            request = self.batch.ShowJobRequest(job={"cluster": cluster, "proc": 0})
+            pieces = self.queue.FetchOutput(request, timeout=TIMEOUT, metadata=[("allot-user-bin", b"ann")])
+            self.assertEqual(b"".join(it.data for it in pieces if it.path == "/far/out"), first)
+            self.queue.RemoveJobs(self.batch.JobActionRequest(selection=selection), timeout=TIMEOUT)
+            self.assertRaisesRegex(grpc.RpcError, "NOT_FOUND", list, self.queue.FetchOutput(request, timeout=TIMEOUT))
 
     def test_no_placeholder_is_left_in_a_job(self):
         for field in ["initial_dir", "output_destination"]:

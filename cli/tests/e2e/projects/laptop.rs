@@ -192,13 +192,19 @@ fn late_fetches(site: &ThreeHostCluster) -> anyhow::Result<()> {
         ("ended old; sleep 0.1; echo mine > out", "mine old"),
         ("ended old; sleep 0.1; echo old > out", "old"),
         ("ended old; run --wait -- echo new", "new old"),
+        (
+            r#"id=$(allot job run --cpus 0.1 --stdout out -- echo old | sed "s,.* ,,; s,[.],,")
+            until [ "$(allot -o json job list)" = "[]" ]; do sleep 0.1; done
+            sleep 0.1; echo mine > out; fetch="wait $id""#,
+            "mine old",
+        ),
     ]
     .into_iter()
     .enumerate()
     {
         let script = format!(
             "{functions}; mkdir ../late{n}; cd ../late{n}; {history}
-            allot job fetch 2> said >&2; echo $(cat out*) $(grep -c 'out stays' said)"
+            allot job ${{fetch:-fetch}} 2> said >&2; echo $(cat out*) $(grep -c 'out stays' said)"
         );
         let found = site.outside.ok(&by(USER, &script))?;
         let n_notes = expected.matches(' ').count();

@@ -50,7 +50,8 @@ pub struct FetchReport {
 #[derive(Debug)]
 pub struct FetchOutcome {
     pub report: FetchReport,
-    /// One for each file that has stayed, because it is newer than a job's.
+    /// One for each file that has stayed, because it is newer than a job's, and one for the output
+    /// that a wait does not download.
     pub notes: Vec<String>,
     /// The error for the first job whose files could not be written. Its output still waits.
     pub unwritten: Option<anyhow::Error>,
@@ -68,7 +69,7 @@ pub async fn fetch(
     let (mut report, mut denied) = (FetchReport::default(), BTreeSet::new());
     let host = nix::unistd::gethostname().unwrap_or_default();
     let newer = tokio::sync::Mutex::new(NewerFiles::default());
-    let mut unwritten = None;
+    let (mut unwritten, mut n_requested) = (None, 0);
     let waiting = resuming(queue, batch, async |batch, _| list(batch, selection).await).await?;
     for jobs in waiting.chunks(REMOVAL_BATCH) {
         let mut removal = JobActionRequest {
@@ -78,7 +79,10 @@ pub async fn fetch(
         for job in jobs {
             match (&job.host, scope) {
                 _ if denied.contains(&job.id.cluster) => continue,
-                (_, FetchScope::Automatic) if !job.is_automatic => continue,
+                (_, FetchScope::Automatic) if !job.is_automatic => {
+                    n_requested += 1;
+                    continue;
+                }
                 (Some(other), FetchScope::Automatic | FetchScope::ThisHost) if **other != *host => {
                     report.other_hosts.insert(other.clone());
                     continue;
@@ -116,9 +120,16 @@ pub async fn fetch(
         report.n_jobs += removal.selection.jobs.len();
         remove(queue, batch, removal).await?;
     }
+    let mut notes = newer.into_inner().notes;
+    if n_requested > 0 {
+        notes.push(format!(
+            "the output of {n_requested} job(s) waits in the cluster, because they were spooled on \
+             request; download it with `allot job fetch`"
+        ));
+    }
     Ok(FetchOutcome {
         report,
-        notes: newer.into_inner().notes,
+        notes,
         unwritten,
     })
 }

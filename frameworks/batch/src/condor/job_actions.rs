@@ -222,6 +222,7 @@ impl JobActionRun {
             hold_subcode: self.subcode,
             fast: Some(self.is_fast),
             discard_output: Some(self.is_forced),
+            discard_spooled: Some(true),
         };
         let is_nothing = selection == JobSelection::default();
         let answer = match (&self.changes, self.tool) {

@@ -169,6 +169,15 @@ impl QueueCore {
             .then_some(CONTAINER_WORKDIR)
     }
 
+    /// A spooled job's events are downloaded to the log that it was submitted with.
+    fn moves_spooled_log(&self, key: JobKey, cluster: &JobCluster, changes: &JobSpec) -> bool {
+        let is_named = cluster.template.spool.is_some() && changes.log.is_some();
+        self.jobs.get(&key).filter(|_| is_named).is_some_and(|job| {
+            let current = job.spec(key, cluster);
+            edited_job(cluster, key.proc, &current, changes).log != current.log
+        })
+    }
+
     fn check_ignored(
         &self,
         key: JobKey,
@@ -188,6 +197,9 @@ impl QueueCore {
             }
             Some(option) => Some(option.name),
             None if resizes && self.node_request(key).is_some() => Some("the size of its nodes"),
+            None if self.moves_spooled_log(key, cluster, changes) => {
+                Some("the event log of a spooled job")
+            }
             None => ignored_part(changes, template).or_else(|| {
                 let job = self.jobs.get(&key).filter(|_| names_files)?;
                 untransferred_part(cluster, key.proc, &job.spec(key, cluster), changes)

@@ -84,9 +84,15 @@ impl QueueServer {
         // With files that the queue sees, a removal would leave the results of finished jobs too.
         let stays = |job: &mut HistoryJob| {
             let template = &job.cluster.template;
-            is_spooled_automatically(template)
+            let is_discarded = match is_spooled_automatically(template) {
+                true => (request.discard_output).unwrap_or_else(|| named.contains(&job.key)),
+                false => {
+                    request.discard_output.unwrap_or(true) || request.discard_spooled == Some(true)
+                }
+            };
+            template.spool.is_some()
                 && policy_text(template, "LeaveJobInQueue").is_none()
-                && !(request.discard_output).unwrap_or_else(|| named.contains(&job.key))
+                && !is_discarded
         };
         let mut notes = Vec::new();
         if let n @ 1.. = left.extract_if(.., stays).count() {

@@ -129,6 +129,9 @@ impl QueueServer {
         let len = (request.pieces.iter())
             .map(|it| on_disk(it.data().len() as u64))
             .sum();
+        let directory = Path::new(&self.spool_dir).join(&name);
+        let is_used = blocking(move || Ok(directory.is_dir())).await?
+            && (self.inspect(QueueCore::spool_dir_names).await?).contains(&name);
         let admit = || {
             let (space, team) = (Arc::clone(&self.space), team.clone());
             let directory = Path::new(&self.spool_dir).join(&name);
@@ -145,7 +148,7 @@ impl QueueServer {
             }
         }
         let (replicas, root) = (self.directory.clone(), self.spool_dir.clone());
-        blocking(move || spool_dir::store_inputs(&replicas, &root, &name, &request.pieces)).await
+        blocking(move || spool_dir::store_inputs(&replicas, &root, &name, &request, is_used)).await
     }
 
     /// Reads the database without blocking the runtime.

@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use allotment_proto::internal::allot::{FilePiece, SubmitJobsRequest};
+use allotment_proto::internal::allot::{FilePiece, SpoolFilesRequest, SubmitJobsRequest};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -109,22 +109,34 @@ pub(super) fn sweep(
     removed
 }
 
-/// Stores input files in the spool directory of a cluster that is about to be submitted.
+/// Stores input files in the spool directory of a cluster that is about to be submitted. If
+/// unfinished jobs use the directory already, its files can be repeated but not replaced.
 pub(super) fn store_inputs(
     replicas: &ReplicatedDirectory,
     root: &str,
     directory: &str,
-    pieces: &[FilePiece],
+    request: &SpoolFilesRequest,
+    is_used: bool,
 ) -> Result<(), Status> {
     let inputs = JobFileAccess {
         user: None,
         spool_dir: format!("{root}/{directory}"),
     }
     .inputs();
-    for piece in pieces {
+    for piece in &request.pieces {
         let path = rebase_path(&inputs, &piece.path);
         let path = Path::new(&path);
         let is_rows = directory.starts_with(ROWS_SPOOL) && piece.path == ROWS_FILE;
+        if is_used && let Some(stored) = stored_chunk(piece, path) {
+            if stored.is_ok_and(|it| it == piece.data()) {
+                continue;
+            }
+            return Err(Status::failed_precondition(format!(
+                "unfinished jobs read another version of {} from the spool {}; upload it under \
+                 a new spool name",
+                piece.path, request.spool
+            )));
+        }
         if piece.offset() == 0 && path.is_file() && !piece.folder() {
             discard(replicas, path);
         }
@@ -147,6 +159,18 @@ pub(super) fn store_inputs(
         })?;
     }
     Ok(())
+}
+
+/// The whole chunk that `piece` would replace in the file at `path`, if there is one.
+fn stored_chunk(piece: &FilePiece, path: &Path) -> Option<io::Result<Vec<u8>>> {
+    let metadata = path.metadata().ok().filter(fs::Metadata::is_file)?;
+    let remaining = metadata.len().saturating_sub(piece.offset());
+    let len_max = piece.data().len().max(file_chunks::CHUNK_BYTES_MAX);
+    (piece.offset() == 0 || remaining > 0).then(|| {
+        let mut stored = vec![0; usize::try_from(remaining).map_or(len_max, |it| it.min(len_max))];
+        File::open(path)?.read_exact_at(&mut stored, piece.offset())?;
+        Ok(stored)
+    })
 }
 
 /// Uploads are replicated only with their submission, so a missing one went to an earlier leader.
