@@ -447,6 +447,13 @@ class JobOptions(unittest.TestCase):
                 if second != first:
                     self.assertRaisesRegex(grpc.RpcError, "new spool name", self.upload, spool, "/far/in", second)
             self.upload(spool, "/far/in", first)
+            if first:
+                piece = {"path": "/far/in", "mode": 0o644, "offset": len(first), "data": b"more"}
+                request = self.batch.SpoolFilesRequest(spool=spool, pieces=[piece])
+                self.assertRaisesRegex(grpc.RpcError, "new spool name", self.queue.SpoolFiles, request, timeout=TIMEOUT)
+            self.submit(job, [{"count": 1, "changes": {"spool": spool}}])
+            for template in [job, {}]:
+                self.assertRaisesRegex(grpc.RpcError, "spool", self.submit, template, [{"count": 1, "changes": {"spool": "own"}}])
             self.upload(spool, "/far/other", versions[-1])
             self.edit(selection, {"log": "/far/log", "priority": 1})
             self.assertRaisesRegex(grpc.RpcError, "event log", self.edit, selection, {"log": "/far/elsewhere"})

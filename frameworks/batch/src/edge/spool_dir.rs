@@ -166,7 +166,11 @@ fn stored_chunk(piece: &FilePiece, path: &Path) -> Option<io::Result<Vec<u8>>> {
     let metadata = path.metadata().ok().filter(fs::Metadata::is_file)?;
     let remaining = metadata.len().saturating_sub(piece.offset());
     let len_max = piece.data().len().max(file_chunks::CHUNK_BYTES_MAX);
-    (piece.offset() == 0 || remaining > 0).then(|| {
+    // Only a file that ends with a full chunk can be incomplete.
+    let is_complete = !metadata
+        .len()
+        .is_multiple_of(file_chunks::CHUNK_BYTES_MAX as u64);
+    (piece.offset() == 0 || remaining > 0 || is_complete).then(|| {
         let mut stored = vec![0; usize::try_from(remaining).map_or(len_max, |it| it.min(len_max))];
         File::open(path)?.read_exact_at(&mut stored, piece.offset())?;
         Ok(stored)

@@ -134,6 +134,7 @@ pub(crate) static OPTION_ATTRIBUTES: [OptionAttribute; 11] = [
 
 /// The fields of a job that are not options, but have [`advice`].
 pub(crate) const NUMBERED: &str = "numbered";
+pub(super) const SPOOL: &str = "spool";
 pub(crate) const REQUEST_CPUS: &str = "RequestCpus";
 pub(crate) const REQUIREMENTS: &str = "Requirements";
 
@@ -167,6 +168,7 @@ pub(crate) fn advice(name: &str) -> &'static str {
         CONTAINER_WORKDIR => "set `container_workdir` only for a job with a `container`",
         TIME_LIMIT => "set `time_limit_seconds`, with 0 for no limit",
         SUBMIT_HOST => "omit `submit_host`, which the queue sets",
+        SPOOL => "set it in the template, and upload the inputs of all its jobs under that name",
         NUMBERED => {
             "`#pRoCiD#` is not expanded in `initial_dir` or `output_destination`, so give each job \
              its own in `changes`"

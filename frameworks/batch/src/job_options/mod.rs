@@ -139,6 +139,14 @@ pub(crate) fn replacing_changes(
 
 /// The first option in `changes` that only a template can set, unless it repeats the template's.
 pub(crate) fn misplaced(changes: &JobSpec, template: &JobSpec) -> Option<&'static str> {
+    // The queue has appended `-` and the owner to the template's name.
+    let names = [
+        template.spool.as_deref(),
+        template.spool().split('-').next(),
+    ];
+    if changes.spool.is_some() && !names.contains(&changes.spool.as_deref()) {
+        return Some(attributes::SPOOL);
+    }
     let options = changes.options.as_ref()?;
     let differs = |option: &&OptionAttribute| {
         (option.literal(options)).is_some_and(|it| Some(it) != option.literal(of(template)))
