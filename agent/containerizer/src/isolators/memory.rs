@@ -101,10 +101,22 @@ impl MemoryIsolator {
             );
         };
         protect(&self.root, sum);
-        if let Some(top) = self.root.parent() {
-            let agents = subgroups(top);
-            let agents = agents.iter().map(|agent| read_protection(agent));
-            protect(top, agents.fold(0, u64::saturating_add));
+        let Some(top) = self.root.parent() else {
+            return;
+        };
+        let agents = subgroups(top);
+        let total = || {
+            let each = agents.iter().map(|agent| read_protection(agent));
+            each.fold(0, u64::saturating_add)
+        };
+        // Another agent may change its part meanwhile, and its newer total must not stay replaced.
+        // A lock is not an option, because any user could hold it.
+        loop {
+            let written = total();
+            protect(top, written);
+            if agents.len() < 2 || total() == written {
+                break;
+            }
         }
     }
 }
