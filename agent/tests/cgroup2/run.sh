@@ -100,7 +100,9 @@ chmod +x "$root/init"
 (cd "$root" && find . | cpio -o -H newc --quiet) | gzip -1 > "$work/initramfs"
 
 # --- The machine ---------------------------------------------------------------------------
-timeout 540 qemu-system-x86_64 -machine q35 -accel tcg,thread=multi -cpu max -smp 2 -m 1536 \
+# With a thread per CPU, QEMU 7.2 can freeze when the kernel patches its own code, as it does for the
+# first CPU quota.
+timeout 540 qemu-system-x86_64 -machine q35 -accel tcg,thread=single -cpu max -smp 2 -m 1536 \
     -kernel "$cache/vmlinuz" -initrd "$work/initramfs" -no-reboot -nographic -nic none \
     -append "console=ttyS0 quiet panic=-1" < /dev/null | tee "$work/log" | tr -d '\r'
 grep -q cgroup2-all-passed "$work/log" || { echo "cgroup2: a test failed" >&2; exit 1; }
