@@ -1,13 +1,15 @@
 //! Waits for jobs, and explains their failures.
 
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use allotment_batch::internal::client::QueueCalls as _;
 use allotment_batch::internal::client::failover::Reconnection;
+use allotment_batch::internal::client::fetch::recent_remark;
 use allotment_batch::internal::client::summaries::resuming;
 use allotment_batch::internal::client::{BatchConnection, Connect as _};
-use allotment_proto::allot::{JobSelection, ListJobsRequest, WaitJobsRequest};
+use allotment_proto::allot::{JobSelection, ListJobsRequest, WaitJobsEvent, WaitJobsRequest};
 use serde_json::{Value, json};
 
 use super::selection;
@@ -53,10 +55,19 @@ pub(super) async fn until_ended(
     mut result: Value,
 ) -> anyhow::Result<ExitCode> {
     let mut batch = ctx.connect_for_retries().await?;
-    let (total, ended, failed) = resuming(ctx, &mut batch, async |batch, reconnection| {
-        follow_leader(batch, request.clone(), when_held, reconnection).await
+    let has_begun = AtomicBool::new(false);
+    let counts = resuming(ctx, &mut batch, async |batch, reconnection| {
+        let answer = batch.queue().wait_jobs(request.clone()).await;
+        let events = answer.map_err(|s| batch.call_error(&s))?.into_inner();
+        *reconnection = Reconnection::default();
+        has_begun.store(true, Ordering::Relaxed);
+        follow_leader(batch, events, &request.selection, when_held).await
     })
-    .await?;
+    .await;
+    if counts.is_err() && has_begun.into_inner() {
+        output::note("only the wait has ended, not the jobs; resume it with `allot job wait`");
+    }
+    let (total, ended, failed) = counts?;
     (result["total"], result["finished"], result["failed"]) =
         (total.into(), ended.into(), failed.into());
     let mut message = format!("{ended} of {total} job(s) finished, {failed} failed");
@@ -72,6 +83,9 @@ pub(super) async fn until_ended(
             output::status_line(&line);
         }
         result["failures"] = json!(report);
+    }
+    if let Some(remark) = recent_remark(&mut batch, &request.selection).await {
+        output::note(&remark);
     }
     Box::pin(super::fetch::after_wait(
         ctx,
@@ -92,19 +106,15 @@ pub(super) async fn until_ended(
 /// counts the jobs that have ended before.
 async fn follow_leader(
     batch: &mut BatchConnection,
-    request: WaitJobsRequest,
+    mut events: tonic::Streaming<WaitJobsEvent>,
+    selection: &JobSelection,
     when_held: WhenHeld,
-    reconnection: &mut Reconnection,
 ) -> anyhow::Result<(u64, u64, u64)> {
-    let selection = request.selection.clone();
-    let answer = batch.queue().wait_jobs(request).await;
-    let mut events = answer.map_err(|s| batch.call_error(&s))?.into_inner();
-    *reconnection = Reconnection::default();
     let (mut total, mut ended, mut failed) = (0u64, 0u64, 0u64);
     let mut last_printed = Vec::new();
     loop {
         let Ok(next) = tokio::time::timeout(HELD_CHECK_INTERVAL, events.message()).await else {
-            let held = only_held(batch, &selection).await?;
+            let held = only_held(batch, selection).await?;
             if when_held == WhenHeld::Fail
                 && let Some(advice) = held.first()
             {

@@ -3,6 +3,7 @@
 `cli/tests/e2e/grpc.rs` runs it, with the components' URLs in ALLOT_TEST_SERVERS and `allot` in ALLOT_TEST_BINARY.
 """
 
+import getpass
 import importlib
 import itertools
 import json
@@ -11,6 +12,7 @@ import re
 import subprocess
 import sys
 import tempfile
+import time
 import unittest
 from pathlib import Path
 from queue import SimpleQueue
@@ -435,7 +437,7 @@ class JobOptions(unittest.TestCase):
             self.queue.SpoolFiles(self.batch.SpoolFilesRequest(spool=spool, pieces=[piece]), timeout=TIMEOUT)
 
     def test_a_spooled_job_keeps_its_input_and_its_output(self):
-        versions = [b"", b"a", b"b", b"ab", b"a" * (CHUNK + 1), b"a" * (CHUNK + 2), b"a" * CHUNK + b"b"]
+        versions = [b"", b"a", b"b", b"ab", b"a" * CHUNK, b"a" * (CHUNK + 1), b"a" * (CHUNK + 2), b"a" * CHUNK + b"b"]
         for number, first in enumerate(versions):
             spool = f"inputs{number}"
             self.upload(spool, "/far/in", b"replaced before the submission")
@@ -554,6 +556,96 @@ class JobOptions(unittest.TestCase):
         changes = {"options": {"slurm": settings}}
         self.assertRaisesRegex(grpc.RpcError, "SlurmJob", self.submit, {}, [{"count": 1, "changes": changes}])
         self.assertRaisesRegex(grpc.RpcError, "SlurmJob", self.edit, {"clusters": [self.submit({}, [{"count": 1}])]}, changes)
+
+
+class SpooledResults(unittest.TestCase):
+    """The oracle is a ledger of what was written: each text is on the disk, or a message names its file."""
+
+    setUp = JobOptions.setUp
+    upload = JobOptions.upload
+
+    def submit(self, directory, script, count=1, **fields):
+        template = {"executable": "/bin/sh", "transfer_executable": False, "arguments": {"items": ["-c", script]}}
+        template |= {"initial_dir": str(directory), "spool": "results", "numbered": True, **fields}
+        cluster = {"owner": getpass.getuser(), "batch_name": "", "template": template, "procs": [{"count": count}]}
+        return self.queue.SubmitJobs(self.batch.SubmitJobsRequest(clusters=[cluster]), timeout=TIMEOUT)
+
+    def finish(self, *arguments, **fields):
+        cluster = self.submit(*arguments, **fields).clusters[0].cluster
+        list(self.queue.WaitJobs(self.batch.WaitJobsRequest(selection={"clusters": [cluster]}), timeout=TIMEOUT))
+        return cluster
+
+    def new_directory(self):
+        return Path(self.enterContext(tempfile.TemporaryDirectory()))
+
+    def say(self, program, *arguments):
+        link = self.new_directory() / program
+        link.symlink_to(os.environ["ALLOT_TEST_BINARY"])
+        variables = {"ALLOT_MASTER": SERVERS["master"], "HOME": str(link.parent)}
+        command = [link, *map(str, arguments)]
+        return subprocess.check_output(command, env=variables, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT)
+
+    def test_nothing_is_lost_without_a_message(self):
+        # Each step is a script, with the files and the texts that it writes.
+        steps = [
+            ("echo own#pRoCiD# > own#pRoCiD#", {"own0": "own0", "own1": "own1"}),
+            ("echo same#pRoCiD# > same", {"same": "same0"}),
+            ("mkdir deep; echo deep > deep/file", {"deep": "deep"}),
+            ("echo printed; echo file > out#pRoCiD#", {"out": "printed"}),
+        ]
+        fetches = [["allot", "job", "fetch"], ["condor_transfer_data"]]
+        for chosen, fetch, is_edited in itertools.product(itertools.combinations(steps, 2), fetches, [False, True]):
+            with self.subTest(steps=chosen, fetch=fetch, is_edited=is_edited):
+                directory = self.new_directory()
+                script = "; ".join(script for script, _ in chosen)
+                cluster = self.finish(directory, script, 2, output=f"{directory}/out#pRoCiD#")
+                ledger = {name: text for _, written in chosen for name, text in written.items()}
+                if is_edited:
+                    time.sleep(0.05)
+                    (directory / "own1").write_text("mine")
+                said = self.say(*fetch, cluster)
+                found = {it.read_text().strip() for it in directory.iterdir()}
+                self.assertEqual("mine" in found, is_edited)
+                for name, text in ledger.items():
+                    self.assertTrue(text in found or name in said, (name, found, said))
+                if len(ledger) == 3 and "own0" in ledger and not is_edited:
+                    self.assertEqual(said.count("note:"), 1, said)
+
+    def test_a_fetch_says_what_it_lacks_or_has_from_another_run(self):
+        directory = self.new_directory()
+        directory.chmod(0o777)
+        script = f"[ -e {directory}/tried ] || {{ touch {directory}/tried stale; exit 1; }}"
+        cluster = self.finish(directory, script, max_retries=1)
+        self.assertIn("earlier run", self.say("allot", "job", "fetch", cluster))
+
+        script = "trap 'exit 0' TERM; touch partial; sleep 999 & wait"
+        cluster = self.finish(directory, script, output_on_success=True, options={"time_limit_seconds": 1})
+        self.say("allot", "job", "fetch", cluster)
+        self.assertFalse((directory / "partial").exists())
+
+        cluster = self.submit(directory, "true", 2, hold=True).clusters[0].cluster
+        first = {"jobs": [{"cluster": cluster, "proc": 0}]}
+        self.queue.ReleaseJobs(self.batch.JobActionRequest(selection=first), timeout=TIMEOUT)
+        list(self.queue.WaitJobs(self.batch.WaitJobsRequest(selection=first), timeout=TIMEOUT))
+        self.assertIn(f"{cluster}.1 has not completed", self.say("condor_transfer_data", cluster))
+
+    def test_an_upload_is_kept_for_its_job_and_a_missing_one_is_named(self):
+        directory = self.new_directory()
+        self.upload("again", "/far/first", b"first")
+        finished = self.finish(directory, "cat", spool="again", input="/far/first")
+        self.upload("again", "/far/second", b"second")
+        self.queue.RemoveJobs(self.batch.JobActionRequest(selection={"clusters": [finished]}), timeout=TIMEOUT)
+        self.assertEqual(self.submit(directory, "cat", spool="again", input="/far/second", hold=True).notes, [])
+        cluster = self.finish(directory, "cat > copy", spool="again", input="/far/second")
+        self.say("allot", "job", "fetch", cluster)
+        self.assertEqual((directory / "copy").read_text(), "second")
+
+        reply = self.submit(directory, "cat", spool="again", input="/far/forgotten")
+        self.assertIn("/far/forgotten", "".join(reply.notes))
+        request = self.batch.ShowJobRequest(job={"cluster": reply.clusters[0].cluster, "proc": 0})
+        while (job := self.queue.ShowJob(request, timeout=TIMEOUT)).state != "held":
+            time.sleep(0.1)
+        self.assertIn("forgotten", job.reason)
 
 
 if __name__ == "__main__":

@@ -9,6 +9,8 @@ use allotment_proto::internal::allot::FilePiece;
 
 /// The maximum number of file bytes in one chunk.
 pub const CHUNK_BYTES_MAX: usize = 1024 * 1024;
+/// The permissions of a file until its last chunk is written.
+pub(crate) const INCOMPLETE_MODE: u32 = 0o600;
 /// The maximum directory depth that is sent, because symlinks can form cycles.
 const DEPTH_MAX: usize = 64;
 
@@ -109,8 +111,14 @@ pub fn write(piece: &FilePiece, path: &Path) -> io::Result<bool> {
         .read(true)
         .write(true)
         .create_new(piece.offset() == 0)
-        .mode(0o600)
-        .open(path)?;
+        .mode(INCOMPLETE_MODE)
+        .open(path)
+        .map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound if piece.offset() > 0 => {
+                io::Error::new(error.kind(), "its first chunk is missing")
+            }
+            _ => error,
+        })?;
     let Some(n_stored) = file.metadata()?.len().checked_sub(piece.offset()) else {
         return Err(io::Error::other("an earlier chunk is missing"));
     };

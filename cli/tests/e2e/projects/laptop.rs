@@ -185,17 +185,22 @@ fn stragglers(site: &ThreeHostCluster) -> anyhow::Result<()> {
 /// The oracle is a shared file system, on which the last write to a file wins.
 fn late_fetches(site: &ThreeHostCluster) -> anyhow::Result<()> {
     let functions = r#"run() { allot job run --cpus 0.1 --stdout out "$@" >&2; }
-        ended() { run -- echo $1; until [ "$(allot -o json job list)" = "[]" ]; do sleep 0.1; done; }"#;
+        ended() { id=$(allot job run --cpus 0.1 --stdout out -- echo $1 | sed "s,.* ,,; s,[.],,")
+            until [ "$(allot -o json job list)" = "[]" ]; do sleep 0.1; done; }"#;
     for (n, (history, expected)) in [
         ("echo mine > out; ended old", "old"),
         ("ended old; ended new", "new"),
+        ("ended old; a=$id; ended new; allot job fetch $a >&2", "new"),
+        (
+            "ended old; a=$id; ended new; allot job wait $a >&2; fetch=\"wait $id\"",
+            "new",
+        ),
+        ("ended old; ended new; allot job fetch $id >&2", "new old"),
         ("ended old; sleep 0.1; echo mine > out", "mine old"),
         ("ended old; sleep 0.1; echo old > out", "old"),
         ("ended old; run --wait -- echo new", "new old"),
         (
-            r#"id=$(allot job run --cpus 0.1 --stdout out -- echo old | sed "s,.* ,,; s,[.],,")
-            until [ "$(allot -o json job list)" = "[]" ]; do sleep 0.1; done
-            sleep 0.1; echo mine > out; fetch="wait $id""#,
+            r#"ended old; sleep 0.1; echo mine > out; fetch="wait $id""#,
             "mine old",
         ),
     ]
@@ -238,6 +243,15 @@ fn from_replicas(site: &ThreeHostCluster) -> anyhow::Result<()> {
         .try_for_each(|host| host.ok(script).map(drop))
 }
 
+/// The leader runs on the same machine, but in another mount namespace.
+fn from_a_hidden_directory(site: &ThreeHostCluster) -> anyhow::Result<()> {
+    let script = r#"mkdir hidden; unshare --mount sh -ec 'mount -t tmpfs hidden hidden
+        mkdir hidden/work; cd hidden/work
+        allot job run --no-project --wait --stdout out -- sh -c "echo a; echo b > file" >&2
+        cat out file'"#;
+    site.host(site.leader_of(Batch)?).says(script, "a\nb\n")
+}
+
 #[test]
 #[ignore = "needs root, python3, iproute2 and docker-registry"]
 fn a_user_on_a_laptop_fixes_a_bug_runs_100_variants_and_later_has_all_results() {
@@ -248,4 +262,5 @@ fn a_user_on_a_laptop_fixes_a_bug_runs_100_variants_and_later_has_all_results() 
     late_fetches(&site).unwrap();
     unwritable_directory(&site).unwrap();
     from_replicas(&site).unwrap();
+    from_a_hidden_directory(&site).unwrap();
 }

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::io::BufRead as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use allotment_proto::internal::allot::{JobActionRequest, JobId, JobSelection, ListHistoryRequest};
+use allotment_proto::internal::allot::{
+    JobActionRequest, JobId, JobSelection, JobView, ListHistoryRequest,
+};
 
-use super::newer_files::NewerFiles;
+use super::newer_files::{FetchedJob, NewerFiles};
 use super::summaries::resuming;
 use super::{BatchConnection, Connect, spool};
 use crate::internal::client::QueueCalls as _;
@@ -20,6 +22,8 @@ use crate::internal::project::NOTES_PREFIX;
 const REMOVAL_BATCH: usize = 500;
 /// How many notes of a cluster are returned. With more, their file stays.
 const NOTES_MAX: usize = 10;
+/// A wait looks at this many jobs for a remark, so that it ends as soon for a large array.
+const REMARKED_JOBS_MAX: u32 = 20;
 
 /// Whose output is fetched. A path means a file of the submit machine, so the default is that one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,8 +54,8 @@ pub struct FetchReport {
 #[derive(Debug)]
 pub struct FetchOutcome {
     pub report: FetchReport,
-    /// One for each file that has stayed, because it is newer than a job's, and one for the output
-    /// that a wait does not download.
+    /// They name the files that were newer than a job's or did not come back, and the output that a
+    /// wait does not download.
     pub notes: Vec<String>,
     /// The error for the first job whose files could not be written. Its output still waits.
     pub unwritten: Option<anyhow::Error>,
@@ -68,8 +72,8 @@ pub async fn fetch(
 ) -> anyhow::Result<FetchOutcome> {
     let (mut report, mut denied) = (FetchReport::default(), BTreeSet::new());
     let host = nix::unistd::gethostname().unwrap_or_default();
-    let newer = tokio::sync::Mutex::new(NewerFiles::default());
-    let (mut unwritten, mut n_requested) = (None, 0);
+    let newer = tokio::sync::Mutex::new(NewerFiles::with_margin(margin));
+    let (mut unwritten, mut n_requested, mut remark) = (None, 0, None);
     let waiting = resuming(queue, batch, async |batch, _| list(batch, selection).await).await?;
     for jobs in waiting.chunks(REMOVAL_BATCH) {
         let mut removal = JobActionRequest {
@@ -89,9 +93,8 @@ pub async fn fetch(
                 }
                 _ => {}
             }
-            newer.lock().await.ended = job.ended.zip(margin).map(|(at, margin)| at + margin);
             let fetched = resuming(queue, batch, async |batch, _| {
-                spool::fetch(batch, job.id, &mut *newer.lock().await).await
+                spool::fetch(batch, job.fetched, &mut *newer.lock().await).await
             });
             let refusal = match fetched.await {
                 Err(error) if error.is::<std::io::Error>() => {
@@ -116,11 +119,14 @@ pub async fn fetch(
                 .clusters
                 .insert((job.id.cluster, job.directory.clone()));
             removal.selection.jobs.push(job.id);
+            remark = remark.or(job.remark.clone());
         }
         report.n_jobs += removal.selection.jobs.len();
         remove(queue, batch, removal).await?;
     }
-    let mut notes = newer.into_inner().notes;
+    let mut notes = newer.into_inner().into_notes();
+    // A wait prints it for all jobs, spooled or not.
+    notes.extend(remark.filter(|_| scope != FetchScope::Automatic));
     if n_requested > 0 {
         notes.push(format!(
             "the output of {n_requested} job(s) waits in the cluster, because they were spooled on \
@@ -184,7 +190,28 @@ struct SpooledJob {
     host: Option<String>,
     is_automatic: bool,
     directory: PathBuf,
-    ended: Option<SystemTime>,
+    fetched: FetchedJob,
+    remark: Option<String>,
+}
+
+/// What the queue has to say about a job that succeeded, such as that some of its files are missing.
+pub(crate) fn remark_on(job: &JobView) -> Option<String> {
+    let remark = job.reason.as_ref().filter(|_| job.success())?;
+    Some(format!("job {}.{}: {remark}", job.cluster, job.proc))
+}
+
+/// The first remark on the selected jobs that ended last.
+pub async fn recent_remark(
+    batch: &mut BatchConnection,
+    selection: &JobSelection,
+) -> Option<String> {
+    let request = ListHistoryRequest {
+        selection: Some(selection.clone()),
+        limit: Some(REMARKED_JOBS_MAX),
+        ..ListHistoryRequest::default()
+    };
+    let page = batch.queue().list_history(request).await.ok()?;
+    page.get_ref().jobs.iter().find_map(remark_on)
 }
 
 async fn list(
@@ -196,17 +223,17 @@ async fn list(
         let page = batch.queue().list_history(request.clone()).await;
         let page = page.map_err(|it| batch.call_error(&it))?.into_inner();
         jobs.extend(page.jobs.into_iter().filter_map(|job| {
-            let spec = job.spec.filter(|it| it.spool.is_some())?;
+            let spec = job.spec.as_ref().filter(|it| it.spool.is_some())?;
             Some(SpooledJob {
                 id: JobId {
                     cluster: job.cluster,
                     proc: job.proc,
                 },
-                is_automatic: is_spooled_automatically(&spec),
-                host: job_options::of(&spec).submit_host.clone(),
+                is_automatic: is_spooled_automatically(spec),
+                host: job_options::of(spec).submit_host.clone(),
                 directory: spec.initial_dir().into(),
-                ended: (job.ended_at)
-                    .and_then(|it| UNIX_EPOCH.checked_add(Duration::try_from_secs_f64(it).ok()?)),
+                fetched: FetchedJob::from(&job),
+                remark: remark_on(&job),
             })
         }));
         if !page.more {

@@ -21,7 +21,7 @@ pub(crate) mod files;
 pub mod history;
 mod ids;
 pub mod interactive;
-mod newer_files;
+pub(crate) mod newer_files;
 mod output;
 pub mod projects;
 mod slurm_jobs;

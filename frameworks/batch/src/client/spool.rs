@@ -1,40 +1,26 @@
 //! File transfer to and from a queue that does not share this machine's file system.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use allotment_proto::internal::allot::{
-    ClusterSubmission, FilePiece, JobId, ShowJobRequest, SpoolFilesRequest,
+    ClusterSubmission, FilePiece, ShowJobRequest, SpoolFilesRequest,
 };
 use anyhow::Context as _;
 
 use super::BatchConnection;
-use super::newer_files::NewerFiles;
+use super::newer_files::{FetchedJob, NewerFiles};
 use crate::file_chunks::{self, CHUNK_BYTES_MAX, FileChunks};
 use crate::internal::client::QueueCalls as _;
 use crate::internal::core::outside_machine::{self, AUTOMATIC_SPOOL, OutsideRejection};
-use crate::internal::core::{job::n_nodes, spool};
+use crate::internal::core::spool;
 use crate::internal::project::ResultsArchive;
-use crate::internal::submit::spec;
 use crate::internal::table::{ROWS_FILE, ROWS_SPOOL};
 
 /// The maximum number of chunks per call. Each may cost the queue a disk write.
 const CHUNKS_PER_CALL_MAX: usize = 200;
-
-/// The local input paths of all jobs in a cluster.
-fn inputs(cluster: &ClusterSubmission) -> BTreeSet<String> {
-    let mut paths = BTreeSet::new();
-    for proc_range in &cluster.procs {
-        let job = spec::of_proc(&cluster.template, proc_range.changes.as_ref(), 0);
-        for node in (0..).take_while(|node| u64::from(*node) < n_nodes(&job).unwrap_or(1)) {
-            paths.extend(spool::inputs(&mut spec::of_node(job.clone(), node)).map(std::mem::take));
-        }
-    }
-    paths
-}
 
 /// Uploads the input files of a cluster whose id is assigned, and records the spool in its
 /// template.
@@ -64,10 +50,12 @@ async fn send_as(
     spool: String,
     cluster: &mut ClusterSubmission,
 ) -> anyhow::Result<()> {
-    let mut all = inputs(cluster).into_iter().flat_map(|path| {
-        FileChunks::new(&path, &path)
-            .map(move |piece| piece.with_context(|| format!("cannot read {path}")))
-    });
+    let mut all = spool::inputs_of(cluster, usize::MAX)
+        .into_iter()
+        .flat_map(|path| {
+            FileChunks::new(&path, &path)
+                .map(move |piece| piece.with_context(|| format!("cannot read {path}")))
+        });
     loop {
         let (mut pieces, mut bytes) = (Vec::new(), 0);
         while bytes < 4 * CHUNK_BYTES_MAX
@@ -136,10 +124,13 @@ pub(super) async fn send_rows(
 /// job belongs to another user.
 pub(crate) async fn fetch(
     batch: &mut BatchConnection,
-    job: JobId,
+    job: FetchedJob,
     newer: &mut NewerFiles,
 ) -> anyhow::Result<Option<tonic::Status>> {
-    let mut pieces = match batch.queue().fetch_output(ShowJobRequest { job }).await {
+    let request = ShowJobRequest {
+        job: job.key.into(),
+    };
+    let mut pieces = match batch.queue().fetch_output(request).await {
         Err(status) if status.code() == tonic::Code::PermissionDenied => return Ok(Some(status)),
         answer => answer.map_err(|s| batch.call_error(&s))?.into_inner(),
     };
@@ -149,7 +140,7 @@ pub(crate) async fn fetch(
     Ok(None)
 }
 
-fn write_chunk(piece: &FilePiece, job: JobId, newer: &mut NewerFiles) -> io::Result<()> {
+fn write_chunk(piece: &FilePiece, job: FetchedJob, newer: &mut NewerFiles) -> io::Result<()> {
     let path = Path::new(&piece.path);
     if piece.folder() {
         return std::fs::DirBuilder::new()
@@ -178,7 +169,7 @@ fn write_chunk(piece: &FilePiece, job: JobId, newer: &mut NewerFiles) -> io::Res
     if target.exists() && !target.is_file() {
         return std::fs::write(target, piece.data());
     }
-    let temporary = target.with_file_name(format!(".{}.{}.part", job.cluster, job.proc));
+    let temporary = target.with_file_name(format!(".{}.part", job.key));
     if file_chunks::write(piece, &temporary)? {
         if let Some(archive) = ResultsArchive::at(path) {
             let (file, root) = (
@@ -188,7 +179,7 @@ fn write_chunk(piece: &FilePiece, job: JobId, newer: &mut NewerFiles) -> io::Res
             std::fs::remove_file(temporary)?;
             return archive.unpack(file, &root).map_err(io::Error::other);
         }
-        std::fs::rename(&temporary, newer.destination(job, &temporary, target))?;
+        newer.place(job, &temporary, &target)?;
     }
     Ok(())
 }

@@ -46,6 +46,8 @@ use allotment_proto::internal::allot::{JobId, JobView, ReadJobLogRequest, ShowJo
 use futures_util::future::LocalBoxFuture;
 
 use crate::internal::client::QueueCalls as _;
+use crate::internal::client::fetch::remark_on;
+use crate::internal::client::newer_files::NewerFiles;
 use crate::internal::client::{BatchClientError, CommandOutput, parse_job, spool};
 use crate::internal::submit::branches::VERSION;
 use args::{CondorArgs, OptionArity};
@@ -246,6 +248,15 @@ async fn transfer_data(
     let (filter, mut batch) = (JobFilter::from_args(args, false)?, ctx.connect().await?);
     output.line("Fetching data files...")?;
     let is_spooled = |job: &JobView| job.spec.as_ref().is_some_and(|spec| spec.spool.is_some());
+    // In this order a job that ends meanwhile is seen at least once.
+    let mut unfinished = None;
+    if !args.has_option("all") {
+        let find = job_filter::for_each_page(&mut batch, &filter, |jobs| {
+            unfinished = (jobs.first()).map(|(job, _)| format!("{}.{}", job.cluster, job.proc));
+            Ok(unfinished.is_none())
+        });
+        find.await?;
+    }
     let mut completed = job_filter::left_in_queue(&mut batch, &filter).await?;
     completed.retain(|(job, _)| is_spooled(job));
     if let Some(selection) = filter.selection.clone().filter(|_| completed.is_empty())
@@ -259,12 +270,26 @@ async fn transfer_data(
         );
         return Err(BatchClientError::NotFound(text).into());
     }
-    for (JobView { cluster, proc, .. }, _) in completed {
-        let refused =
-            spool::fetch(&mut batch, JobId { cluster, proc }, &mut Default::default()).await?;
-        if let Some(status) = refused.filter(|_| !args.positional.is_empty()) {
-            return Err(batch.call_error(&status));
+    completed.sort_by(|(a, _), (b, _)| a.ended_at().total_cmp(&b.ended_at()));
+    let mut newer = NewerFiles::default();
+    let download = async {
+        for (job, _) in &completed {
+            let refused = spool::fetch(&mut batch, job.into(), &mut newer).await?;
+            if let Some(status) = refused.filter(|_| !args.positional.is_empty()) {
+                return Err(batch.call_error(&status));
+            }
         }
+        Ok(())
+    };
+    let downloaded = download.await;
+    let mut notes = newer.into_notes();
+    notes.extend(completed.iter().find_map(|(job, _)| remark_on(job)));
+    notes.iter().for_each(|note| output.note(note));
+    downloaded?;
+    if let Some(job) = unfinished {
+        output.note(&format!(
+            "job {job} has not completed, so its output is missing; transfer again later"
+        ));
     }
     Ok(ExitCode::SUCCESS)
 }

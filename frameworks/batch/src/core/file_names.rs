@@ -12,7 +12,7 @@ use super::output_transfer::named_destinations;
 use crate::internal::submit::spec;
 
 /// Later jobs are not compared, so that a large submission takes no longer than a small one.
-const JOBS_COMPARED: usize = 20;
+pub(crate) const JOBS_COMPARED: usize = 20;
 
 /// The files that a job writes, as far as its description names them.
 pub(super) fn destinations(spec: &JobSpec) -> Vec<String> {

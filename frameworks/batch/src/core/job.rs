@@ -532,6 +532,17 @@ pub struct RunEnding {
     pub acknowledgement: Option<Call>,
 }
 
+impl RunEnding {
+    /// Appends a remark, unless an earlier attempt at the transfer has made it.
+    pub(super) fn add_remark(&mut self, remark: &str) {
+        match &mut self.remark {
+            Some(earlier) if earlier.contains(remark) => {}
+            Some(earlier) => *earlier = format!("{earlier}; {remark}"),
+            None => self.remark = Some(remark.to_owned()),
+        }
+    }
+}
+
 /// An unfinished job.
 #[derive(Debug, Clone, PartialEq)]
 pub struct BatchJob {

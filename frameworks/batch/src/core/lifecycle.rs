@@ -327,7 +327,8 @@ impl QueueCore {
         self.on_started(now, key);
         let running = self.jobs.get(&key).and_then(BatchJob::running);
         let transfer = running.and_then(|running| {
-            self.output_transfer_for(key, (&running.run, 0), ending.exit, sandbox.as_ref())
+            let end = (ending.exit, ending.has_timed_out);
+            self.output_transfer_for(key, (&running.run, 0), end, sandbox.as_ref())
         });
         let summary = sandbox.unwrap_or_default();
         let sent = transfer.as_ref().map_or(0, |it| {
@@ -401,6 +402,16 @@ impl QueueCore {
                 );
                 self.hold_and_acknowledge(now, key, codes::TRANSFER_OUTPUT, 0, &reason);
             }
+            Err(OutputTransferError::Fetch { name, .. })
+                if name.contains(char::REPLACEMENT_CHARACTER) =>
+            {
+                let reason = format!(
+                    "cannot transfer {name}, because its name is not UTF-8, so no output was \
+                     returned; make the program use another name, or list the other files in \
+                     transfer_output_files"
+                );
+                self.hold_and_acknowledge(now, key, codes::TRANSFER_OUTPUT, 0, &reason);
+            }
             Err(OutputTransferError::Fetch { name, error }) => {
                 let reason = format!(
                     "cannot transfer {name} from the agent: {error}; release the job to run \
@@ -451,12 +462,17 @@ impl QueueCore {
             );
             return self.hold_and_acknowledge(now, key, codes::TRANSFER_OUTPUT, 2, &reason);
         }
-        let remark = format!("it did not create {names}");
-        ending.remark = Some(match ending.remark.take() {
-            Some(before) => format!("{before}; {remark}"),
-            None => remark,
-        });
+        ending.add_remark(&format!("it did not create {names}"));
         self.finish_run(now, key);
+    }
+
+    /// Notes what the transfer of a run's output is leaving behind.
+    pub(crate) fn on_transfer_remark(&mut self, task: &TaskId, remark: &str) {
+        let job = self.tasks.get(task).and_then(|key| self.jobs.get_mut(key));
+        let running = job.and_then(BatchJob::running_mut);
+        if let Some(ending) = running.and_then(|it| it.ending.as_mut()) {
+            ending.add_remark(remark);
+        }
     }
 
     /// Holds a job whose run has ended, and acknowledges the end.
@@ -515,7 +531,7 @@ impl QueueCore {
             self.adopt_checkpoint(key);
         }
         let was_evicted = self.end_eviction(now, key, &running);
-        let Some(ending) = running.ending else {
+        let Some(mut ending) = running.ending else {
             return;
         };
         if was_evicted {
@@ -529,6 +545,7 @@ impl QueueCore {
             return;
         };
         let spec = job.spec(key, cluster);
+        let is_spooled = cluster.template.spool.is_some();
         if checkpoints::is_requested(&spec, exit) {
             self.on_checkpoint(now, key);
             return self
@@ -576,6 +593,12 @@ impl QueueCore {
                 sent: ending.sent,
             };
             self.log(now, key, event);
+            if success && is_spooled && completions > 1 && !spec.output_on_success() {
+                ending.add_remark(&format!(
+                    "it ran {completions} times, and its output may include files that only an \
+                     earlier run wrote or changed"
+                ));
+            }
             let phase = match (success, ending.has_timed_out) {
                 (true, _) => JobPhase::Completed,
                 (false, true) => JobPhase::TimedOut,

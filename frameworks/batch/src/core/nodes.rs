@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use allotment_framework_sdk::api::TaskState;
+use allotment_framework_sdk::api::{Reason, TaskState};
 use allotment_framework_sdk::{Call, LaunchStep, Update};
 use allotment_types::{TaskId, Timestamp};
 
@@ -140,7 +140,9 @@ impl QueueCore {
         };
         node.state = NodeState::Ending(exit, update.acknowledgement());
         let run = node.run.clone();
-        match self.output_transfer_for(key, (&run, number), exit, update.sandbox.as_ref()) {
+        let has_timed_out = update.reason == Some(Reason::MaxCompletionTimeReached);
+        let sandbox = update.sandbox.as_ref();
+        match self.output_transfer_for(key, (&run, number), (exit, has_timed_out), sandbox) {
             Some(transfer) => self.out.then.push(QueueEffect::Transfer(transfer)),
             None => self.on_node_done(now, key, &update.task),
         }

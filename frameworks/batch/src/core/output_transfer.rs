@@ -1,6 +1,6 @@
 //! Determines which output of a run is transferred, and to where.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use allotment_proto::internal::allot::{FileTransfer, JobSpec, SandboxEntry, SandboxSummary};
@@ -85,7 +85,7 @@ impl QueueCore {
         &self,
         key: JobKey,
         (run, node): (&JobRun, u32),
-        exit: RunExit,
+        (exit, has_timed_out): (RunExit, bool),
         sandbox: Option<&SandboxSummary>,
     ) -> Option<Box<OutputTransfer>> {
         let (job, cluster) = (self.jobs.get(&key)?, self.clusters.get(&key.cluster)?);
@@ -133,7 +133,8 @@ impl QueueCore {
             ));
             wanted = None;
         }
-        let wanted = wanted.filter(|_| !spec.output_on_success() || is_success(&spec, exit));
+        let has_succeeded = is_success(&spec, exit) && !has_timed_out;
+        let wanted = wanted.filter(|_| !spec.output_on_success() || has_succeeded);
         if let Some((delivery, wanted)) = spec.delivery.as_ref().zip(wanted.as_ref())
             && spec.transfer_output.is_none()
             && checkpoint.is_none()
@@ -324,6 +325,40 @@ pub(crate) fn is_internal_file(name: &str) -> bool {
         || name.starts_with(plugins::FILE_PREFIX)
 }
 
+/// The test of whether a run has created or changed one of its sandbox's top-level `entries`.
+pub(crate) fn touched_by_run<'a>(
+    entries: &[SandboxEntry],
+    inputs: &'a [String],
+) -> impl Fn(&SandboxEntry) -> bool + use<'a> {
+    // This marker is written just before the program starts, with the same clock as all other
+    // files.
+    let start = [plugins::START_MARKER, JOB_AD]
+        .iter()
+        .find_map(|mark| entries.iter().find(|entry| entry.name == *mark));
+    let start = start.and_then(|entry| entry.changed_ns);
+    move |entry| match (start, entry.changed_ns) {
+        (Some(start), Some(changed)) => changed >= start,
+        // An agent or run from an earlier version has no timestamps, so its inputs are assumed to
+        // be unchanged.
+        _ => !inputs.contains(&entry.name),
+    }
+}
+
+/// The remark on a run of which one file replaces another at their destination.
+pub(crate) fn replacement_remark(files: &[TransferFile]) -> Option<String> {
+    let mut written = BTreeMap::new();
+    let mut files = (files.iter()).filter(|it| !it.to.starts_with("/dev/") && !it.append);
+    files.find_map(|file| {
+        let earlier = written.insert(&file.to, file)?;
+        (earlier.size != Some(0) && (earlier.standard || earlier.name != file.name)).then(|| {
+            format!(
+                "its file {} replaced its {}, which has the same destination; give each its own",
+                file.name, earlier.name
+            )
+        })
+    })
+}
+
 /// Selects the top-level sandbox entries to transfer to `directory`: new files, and inputs that
 /// changed since the program started. Directories are skipped, as in HTCondor.
 pub fn changed_files(
@@ -331,25 +366,14 @@ pub fn changed_files(
     inputs: &[String],
     directory: &str,
 ) -> Vec<TransferFile> {
-    // This marker is written just before the program starts, with the same clock as all other
-    // files.
-    let start = [plugins::START_MARKER, JOB_AD]
-        .iter()
-        .find_map(|mark| entries.iter().find(|entry| entry.name == *mark));
-    let start = start.and_then(|entry| entry.changed_ns);
+    let is_touched = touched_by_run(entries, inputs);
     // An older agent keeps the streams under their plain names.
     let are_hidden = entries.iter().any(|it| it.name == output_files::HIDDEN[0]);
     let is_stream = |name: &str| !are_hidden && output_files::PLAIN.contains(&name);
     let is_wanted = |entry: &&SandboxEntry| {
         let regular = !entry.directory && entry.file.is_some();
-        let touched = match (start, entry.changed_ns) {
-            (Some(start), Some(changed)) => changed >= start,
-            // An agent or run from an earlier version has no timestamps, so its inputs are assumed
-            // to be unchanged.
-            _ => !inputs.contains(&entry.name),
-        };
         regular
-            && touched
+            && is_touched(entry)
             && !is_internal_file(&entry.name)
             && !is_stream(&entry.name)
             && is_plain_name(&entry.name)

@@ -143,7 +143,7 @@ pub(super) fn files(spec: &JobSpec) -> impl Iterator<Item = &String> {
 }
 
 /// The position of the first part of a path that is filled in for each job or run.
-fn placeholder_at(path: &str) -> Option<usize> {
+pub(crate) fn placeholder_at(path: &str) -> Option<usize> {
     let texts = ["$$(", NODE_PLACEHOLDER, PROC_PLACEHOLDER].map(|text| path.find(text));
     texts.into_iter().chain([path.find(MARK)]).flatten().min()
 }

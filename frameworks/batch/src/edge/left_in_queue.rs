@@ -134,7 +134,14 @@ impl QueueServer {
         used.extend(spools(&self.left_in_queue(None).await?));
         let (space, root) = (Arc::clone(&self.space), self.spool_dir.clone());
         let sweep = move || {
-            let removed = spool_dir::sweep(&space.directory, &root, &used, &finished);
+            let mut kept = used.clone();
+            {
+                // These files are for a later submission under the same name.
+                let mut uploads = space.uploads();
+                uploads.retain(|_, at| runtime::now().since(*at) < spool_dir::ORPHAN_LIFETIME);
+                kept.extend(uploads.keys().cloned());
+            }
+            let removed = spool_dir::sweep(&space.directory, &root, &kept, &finished);
             space.update_submitted(&used);
             Ok(removed)
         };
@@ -153,6 +160,10 @@ impl QueueServer {
             let used = self.inspect(QueueCore::spool_dir_names).await?;
             let submitted = self.space.submitted();
             damaged.retain(|name| used.contains(name) || submitted.contains(name));
+            drop(submitted);
+            self.space
+                .uploads()
+                .retain(|name, _| !damaged.contains(name));
         }
         Ok(damaged)
     }

@@ -143,11 +143,13 @@ impl QueueServer {
             self.sweep(submitted).await?;
             if let Err(full) = admit().await? {
                 // So would the earlier parts of this upload.
+                self.space.uploads().remove(&name);
                 self.sweep([name.clone()].into()).await?;
                 return Err(Status::resource_exhausted(full.to_string()));
             }
         }
         let (replicas, root) = (self.directory.clone(), self.spool_dir.clone());
+        self.space.on_upload(&name);
         blocking(move || spool_dir::store_inputs(&replicas, &root, &name, &request, is_used)).await
     }
 
@@ -243,7 +245,7 @@ impl QueueServer {
         request: allot::SubmitJobsRequest,
     ) -> Result<Response<allot::SubmitJobsResponse>, Status> {
         let prepared = self.prepare_submission(caller, origin, request);
-        let (request, locations) = prepared.await?;
+        let (mut request, locations) = prepared.await?;
         let _pinned = self.pin_snapshots(&request.clusters).await?;
         let spools = (request.clusters.iter()).filter_map(|cluster| cluster.template.spool.clone());
         let spools = Vec::from_iter(spools);
@@ -253,7 +255,19 @@ impl QueueServer {
         let remote = locations.iter().find(|location| location.is_remote);
         let remote = remote.and_then(|location| location.machine.clone().map(Arc::new));
         let is_spooled = (request.clusters.iter()).any(|it| is_spooled_automatically(&it.template));
-        let notes = submission_notes(&request.clusters);
+        let mut notes = submission_notes(&request.clusters);
+        // Only a caller that chose its spool can have forgotten an upload.
+        if !is_spooled && !spools.is_empty() {
+            let root = self.spool_dir.clone();
+            let find = move || {
+                let mut clusters = request.clusters.iter();
+                let note = clusters.find_map(|it| spool_dir::missing_input_note(&root, it));
+                Ok((request, note))
+            };
+            let missing;
+            (request, missing) = blocking(find).await?;
+            notes.extend(missing);
+        }
         let (request, failures) = self.resolve_dependencies(request).await?;
         // A submission is atomic, so its first cluster stands for all.
         let first = (request.clusters.first()).and_then(|it| Some((it.cluster?, it.owner.clone())));
@@ -265,7 +279,7 @@ impl QueueServer {
         }
         match reply? {
             QueueReply::Submitted(clusters) => {
-                self.space.submitted().extend(spools);
+                self.space.on_submitted(spools);
                 let submitted = JobSelection {
                     clusters: clusters.iter().map(|new| new.cluster).collect(),
                     ..JobSelection::default()

@@ -112,6 +112,7 @@ impl InputFileServer {
                     access.user_for(path),
                     remote.filter(|_| !access.is_in_spool(path)),
                 );
+                let is_missing = access.is_in_spool(path) && !Path::new(path).exists();
                 let item = match machine {
                     Some(_) => Ok(remote_input(uri)),
                     None => act_as(user, || Ok(served_input(uri))),
@@ -121,6 +122,13 @@ impl InputFileServer {
                 };
                 let index = items.len();
                 uri.value = match item {
+                    // The agent's error quotes the URL, and nothing else would name the file.
+                    ServedInput::File(ref path) if is_missing => {
+                        let name = path.file_name().unwrap_or_default().to_string_lossy();
+                        let name =
+                            name.replace(|it: char| !it.is_ascii_alphanumeric() && it != '.', "_");
+                        format!("{}/spool/{token}/{index}?not-uploaded={name}", self.url)
+                    }
                     ServedInput::File(_) => format!("{}/spool/{token}/{index}", self.url),
                     ServedInput::Archive(..) => {
                         uri.extract = true;

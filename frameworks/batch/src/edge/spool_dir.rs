@@ -8,8 +8,11 @@ use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use allotment_proto::internal::allot::{FilePiece, SpoolFilesRequest, SubmitJobsRequest};
+use allotment_proto::internal::allot::{
+    ClusterSubmission, FilePiece, SpoolFilesRequest, SubmitJobsRequest,
+};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -19,15 +22,17 @@ use super::http::Streamed;
 use super::permissions::QueueCaller;
 use super::spool_space::TEAM_FILE;
 use crate::file_chunks::{self, FileChunks};
+use crate::internal::core::file_names::JOBS_COMPARED;
 use crate::internal::core::job::JobKey;
-use crate::internal::core::spool::{JobFileAccess, rebase_path};
+use crate::internal::core::spool::{self, JobFileAccess, rebase_path};
+use crate::internal::core::submit_machine::placeholder_at;
 use crate::internal::protocol::expired;
 use crate::internal::table::{ROWS_FILE, ROWS_MAX, ROWS_SPOOL};
 use allotment_framework_sdk::runtime;
 use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
 
 /// How long files that belong to no job are kept, because their submission may be about to arrive.
-const ORPHAN_SECONDS: u64 = 24 * 3600;
+pub(super) const ORPHAN_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// Creates the spool in the queue's data directory and returns its absolute path.
 pub(crate) fn make_root(data: &Path) -> io::Result<String> {
@@ -86,7 +91,7 @@ pub(super) fn sweep(
     finished: &BTreeSet<String>,
 ) -> Vec<PathBuf> {
     let mut removed = Vec::new();
-    let cutoff = (runtime::now().as_millis() / 1000).saturating_sub(ORPHAN_SECONDS);
+    let cutoff = (runtime::now().as_millis() / 1000).saturating_sub(ORPHAN_LIFETIME.as_secs());
     // A deleted directory still has checksum records, which must be removed too.
     let mut names = damaged(replicas, root);
     let entries = fs::read_dir(root).into_iter().flatten().flatten();
@@ -161,15 +166,29 @@ pub(super) fn store_inputs(
     Ok(())
 }
 
+/// The warning for the first input of a spooled cluster that has not been uploaded. Blocks.
+pub(super) fn missing_input_note(root: &str, cluster: &ClusterSubmission) -> Option<String> {
+    cluster.template.spool.as_ref()?;
+    let stored = JobFileAccess::of_cluster(root, cluster.cluster(), &cluster.template).inputs();
+    let is_missing = |path: &String| {
+        placeholder_at(path).is_none() && !Path::new(&rebase_path(&stored, path)).exists()
+    };
+    let path = spool::inputs_of(cluster, JOBS_COMPARED)
+        .into_iter()
+        .find(is_missing)?;
+    Some(format!(
+        "the input {path} is not in the spool, so its job will be held; upload it with SpoolFiles"
+    ))
+}
+
 /// The whole chunk that `piece` would replace in the file at `path`, if there is one.
 fn stored_chunk(piece: &FilePiece, path: &Path) -> Option<io::Result<Vec<u8>>> {
     let metadata = path.metadata().ok().filter(fs::Metadata::is_file)?;
     let remaining = metadata.len().saturating_sub(piece.offset());
     let len_max = piece.data().len().max(file_chunks::CHUNK_BYTES_MAX);
     // Only a file that ends with a full chunk can be incomplete.
-    let is_complete = !metadata
-        .len()
-        .is_multiple_of(file_chunks::CHUNK_BYTES_MAX as u64);
+    let is_complete = !(metadata.len()).is_multiple_of(file_chunks::CHUNK_BYTES_MAX as u64)
+        || metadata.mode() & 0o777 != file_chunks::INCOMPLETE_MODE;
     (piece.offset() == 0 || remaining > 0 || is_complete).then(|| {
         let mut stored = vec![0; usize::try_from(remaining).map_or(len_max, |it| it.min(len_max))];
         File::open(path)?.read_exact_at(&mut stored, piece.offset())?;

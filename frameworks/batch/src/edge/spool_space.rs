@@ -10,6 +10,8 @@ use allotment_framework_sdk::runtime::now;
 use allotment_framework_sdk::runtime::replication::{DiskSpace, ReplicatedDirectory};
 use allotment_types::Timestamp;
 
+use crate::internal::table::ROWS_SPOOL;
+
 /// The space that the spool leaves on each replica's disk, for the database and for a master.
 const RESERVE: u64 = 256 << 20;
 /// The file in a spool directory that names the team that is charged for it.
@@ -135,6 +137,7 @@ pub(crate) struct SpoolSpace {
     team_limit: Option<u64>,
     usage: Mutex<SpoolUsage>,
     submitted: Mutex<BTreeSet<String>>,
+    uploads: Mutex<BTreeMap<String, Timestamp>>,
 }
 
 impl SpoolSpace {
@@ -145,12 +148,32 @@ impl SpoolSpace {
             team_limit,
             usage: Mutex::default(),
             submitted: Mutex::default(),
+            uploads: Mutex::default(),
         }
     }
 
     /// The directories whose submission has arrived, so that no upload still needs them.
     pub(super) fn submitted(&self) -> MutexGuard<'_, BTreeSet<String>> {
         (self.submitted.lock()).unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The directories that have received files since their last submission, and when.
+    pub(super) fn uploads(&self) -> MutexGuard<'_, BTreeMap<String, Timestamp>> {
+        (self.uploads.lock()).unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn on_upload(&self, name: &str) {
+        // A submission takes its rows out of the spool without naming it as its own.
+        if !name.starts_with(ROWS_SPOOL) {
+            self.uploads().insert(name.to_owned(), now());
+        }
+    }
+
+    pub(super) fn on_submitted(&self, names: Vec<String>) {
+        for name in &names {
+            self.uploads().remove(name);
+        }
+        self.submitted().extend(names);
     }
 
     /// Adds the directories that jobs use to [`Self::submitted`], and forgets deleted ones. Blocks.

@@ -102,7 +102,10 @@ impl QueueServer {
         cluster: &mut ClusterSubmission,
     ) -> Result<FileLocation, Status> {
         let host = origin.map(|it| it.host.as_str());
-        if let Some(outside) = origin.take_if(|it| !self.has_replica(group, it))
+        let is_outside = |it: &mut &SubmitMachine| {
+            !self.has_replica(group, it) || self.hides_directories(it, cluster)
+        };
+        if let Some(outside) = origin.take_if(is_outside)
             && cluster.template.spool.is_none()
             && self.admit_outside(outside, cluster)? == OutsideSubmission::Spooled
         {
@@ -135,6 +138,21 @@ impl QueueServer {
             Some(machine) => is_same_kernel(machine),
             None => replica_on(group, &origin.host).is_some(),
         }
+    }
+
+    /// Whether a submitter on the leader's own machine has directories that the leader does not see,
+    /// as from a container. A job that cannot be spooled may still run where an agent sees them.
+    fn hides_directories(&self, origin: &SubmitMachine, cluster: &ClusterSubmission) -> bool {
+        let user = cluster.template.user.clone();
+        origin.host == self.local.machine.host
+            && !LocalFiles::has_paths(&SubmitMachine {
+                user,
+                ..origin.clone()
+            })
+            && matches!(
+                outside_machine::admit(cluster, self.has_domain),
+                Ok(OutsideSubmission::Spooled) | Err(OutsideRejection::NeedsUpload(_))
+            )
     }
 
     fn admit_outside(

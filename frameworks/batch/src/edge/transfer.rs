@@ -317,7 +317,7 @@ async fn transfer_with_retries(
             Some(FileHost::Leader) | None => slots,
         };
         let result = match slots.acquire().await {
-            Ok(_slot) => transfer(request, agents, spool, host.as_ref()).await,
+            Ok(_slot) => transfer(request, (agents, spool), core, host.as_ref()).await,
             Err(_) => return std::future::pending().await,
         };
         let (name, error) = match result {
@@ -364,8 +364,8 @@ async fn transfer_with_retries(
 /// Transfers all output of a run to `host`, or else keeps it.
 async fn transfer(
     request: &OutputTransfer,
-    agents: &SandboxAccess,
-    spool: &SpoolAccount,
+    (agents, spool): (&SandboxAccess, &SpoolAccount),
+    core: &Handle<QueueCore>,
     host: Option<&FileHost>,
 ) -> Result<TransferEnd, TransferAttemptError> {
     if let OutputRoute::Deliver(directory) = &request.route {
@@ -470,6 +470,28 @@ async fn transfer(
         }
     }
     let packed = PackedResults::take(&sandbox, &entries, &mut manifest.files).await?;
+    let mut remarks = Vec::from_iter(output_transfer::replacement_remark(&manifest.files));
+    // An archive names the directories itself, and a checkpoint's run is not the last.
+    if let Some(OutputSelection::Changed { inputs }) =
+        request.wanted.as_ref().map(|it| &it.selection)
+        && packed.is_none()
+        && request.checkpoint.is_none()
+    {
+        let is_touched = output_transfer::touched_by_run(&entries, inputs);
+        entries.retain(|it| it.directory && is_touched(it));
+        let skipped = sandbox.filled_directories(&entries, 1).await;
+        remarks.extend(skipped.iter().map(|name| {
+            format!(
+                "its directory {name} was not returned; only those in transfer_output_files are \
+                 (`transfer_output` over gRPC)"
+            )
+        }));
+    }
+    for remark in remarks {
+        let task = request.task.clone();
+        let noted = core.update(move |core| core.on_transfer_remark(&task, &remark));
+        let _term_ended = noted.await;
+    }
     let kept = match &request.route {
         OutputRoute::Keep(directory) if host.is_none() => {
             let kept = KeptManifest::redirect(&mut manifest, directory, failed.as_ref());

@@ -8,11 +8,8 @@ use super::TransferAttemptError;
 use super::sandbox::{ReadTarget, RunSandbox};
 use crate::edge::submit_files::output::OutputWriter;
 use crate::internal::core::TransferFile;
-use crate::internal::core::output_transfer::{is_internal_file, is_plain_name};
 use crate::internal::project::ResultsArchive;
 
-/// Each directory takes a request to the agent.
-const DIRECTORIES_MAX: usize = 100;
 /// A command's directories may be large and only for its own use, such as a build's.
 const STAYS: &str = "only a job with a project returns directories, so use `--project .`";
 
@@ -46,22 +43,12 @@ impl PackedResults {
         let mut packed = Self {
             name: format!("{}/", archive.name),
             files: files.extract_if(.., is_beside).collect(),
-            skipped: Vec::new(),
+            skipped: sandbox.filled_directories(entries, usize::MAX).await,
         };
         for link in packed.files.iter_mut().filter(|it| it.size.is_none()) {
             let mut len = 0;
             sandbox.read(link, ReadTarget::Length(&mut len)).await?;
             link.size = Some(len);
-        }
-        // Programs keep their caches and settings in hidden directories.
-        let is_reported = |it: &&SandboxEntry| {
-            let name = it.name.as_str();
-            it.directory && is_plain_name(name) && !name.starts_with('.') && !is_internal_file(name)
-        };
-        for directory in entries.iter().filter(is_reported).take(DIRECTORIES_MAX) {
-            if !(sandbox.list(&directory.name).await).is_ok_and(|it| it.is_empty()) {
-                packed.skipped.push(directory.name.clone());
-            }
         }
         if packed.files.is_empty() && packed.skipped.is_empty() {
             return Ok(None);

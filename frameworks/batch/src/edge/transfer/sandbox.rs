@@ -10,7 +10,7 @@ use futures_util::StreamExt as _;
 
 use super::{TransferAttemptError, TransferManifest};
 use crate::edge::submit_files::output::OutputWriter;
-use crate::internal::core::output_transfer::{self, WantedOutput};
+use crate::internal::core::output_transfer::{WantedOutput, is_internal_file, is_plain_name};
 use crate::internal::core::{OutputTransfer, OutputTransferError, TransferFile, plugins};
 
 /// The number of attempts to read a file, each resuming where the last one stopped, with a backoff
@@ -21,6 +21,8 @@ const FILE_RETRY: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(100), Duration::from_millis(1600));
 /// The maximum directory depth that is transferred.
 const DEPTH_MAX: usize = 64;
+/// The maximum number of directories that are looked into, because each takes a request.
+const DIRECTORIES_MAX: usize = 100;
 /// How much of a plugin's error is read.
 const MESSAGE_BYTES_MAX: usize = 1000;
 
@@ -50,6 +52,28 @@ impl RunSandbox<'_> {
             }
             error => TransferAttemptError::Remote(format!("the listing of \"{path}\""), error),
         })
+    }
+
+    /// The names of the first `n_max` directories among top-level `entries` that may hold results.
+    pub(super) async fn filled_directories(
+        &self,
+        entries: &[SandboxEntry],
+        n_max: usize,
+    ) -> Vec<String> {
+        // Programs keep their caches and settings in hidden directories.
+        let is_reported = |it: &&SandboxEntry| {
+            let name = it.name.as_str();
+            it.directory && is_plain_name(name) && !name.starts_with('.') && !is_internal_file(name)
+        };
+        let mut names = Vec::new();
+        for directory in entries.iter().filter(is_reported).take(DIRECTORIES_MAX) {
+            if names.len() < n_max
+                && !(self.list(&directory.name).await).is_ok_and(|it| it.is_empty())
+            {
+                names.push(directory.name.clone());
+            }
+        }
+        names
     }
 
     /// Whether a name resolves to a regular file within the sandbox.
@@ -150,7 +174,7 @@ impl RunSandbox<'_> {
             let entries = self.list(&path).await?;
             for entry in entries
                 .into_iter()
-                .filter(|entry| output_transfer::is_plain_name(&entry.name))
+                .filter(|entry| is_plain_name(&entry.name))
             {
                 let below = format!("{path}/{}", entry.name);
                 if entry.directory && depth < DEPTH_MAX {
