@@ -212,12 +212,6 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
                 .python_variable(sent.as_ref(), job.image.as_deref())?,
         );
     }
-    if args.dependency.is_some() && (sent.is_some() || cluster.template.delivery.is_some()) {
-        output::note(
-            "the job does not get the results of the jobs that it waits for; to use those, submit it \
-             after `allot job wait`, or with --workdir on a shared file system",
-        );
-    }
     if let Some(sent) = sent {
         let submitted_ns = (args.schedule.schedule.as_ref()).map_or(sent.submitted_ns, |_| 0);
         let project = JobProject::new(sent.snapshot.manifest.id(), submitted_ns, sent.grant.start);

@@ -19,7 +19,7 @@ fn the_proto_files_describe_every_method_and_generate_a_working_client() {
     cases.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/grpc/test_protocols.py"));
     cases.env("ALLOT_TEST_BINARY", env!("CARGO_BIN_EXE_allot"));
     let ended = finish(cases.env("ALLOT_TEST_SERVERS", servers.to_string()));
-    assert!(ended.stderr.contains("Ran 17 tests"), "{ended:?}");
+    assert!(ended.stderr.contains("Ran 18 tests"), "{ended:?}");
     ended.ok();
     assert_eq!(cluster.terminate(), 0);
 }

@@ -619,9 +619,16 @@ class SpooledResults(unittest.TestCase):
         self.assertIn("earlier run", self.say("allot", "job", "fetch", cluster))
 
         script = "trap 'exit 0' TERM; touch partial; sleep 999 & wait"
-        cluster = self.finish(directory, script, output_on_success=True, options={"time_limit_seconds": 1})
+        limit = {"time_limit_seconds": 1}
+        cluster = self.finish(directory, script, output_on_success=True, log=f"{directory}/log", options=limit)
         self.say("allot", "job", "fetch", cluster)
         self.assertFalse((directory / "partial").exists())
+        self.assertIn("time limit", (directory / "log").read_text())
+        self.assertIn("time limit", self.say("condor_history", cluster, "-af", "ExitReason"))
+
+        self.upload("results", "/far/result", b"old")
+        reply = self.submit(directory, "cat", input="/far/result", options={"dependencies": f"afterany:{cluster}"})
+        self.assertIn("does not get the results", "".join(reply.notes))
 
         cluster = self.submit(directory, "true", 2, hold=True).clusters[0].cluster
         first = {"jobs": [{"cluster": cluster, "proc": 0}]}
@@ -646,6 +653,38 @@ class SpooledResults(unittest.TestCase):
         while (job := self.queue.ShowJob(request, timeout=TIMEOUT)).state != "held":
             time.sleep(0.1)
         self.assertIn("forgotten", job.reason)
+        self.assertIn("SpoolFiles", str(self.queue.WhyJob(request, timeout=TIMEOUT)))
+
+        def notes(indices, count):
+            fields = {"spool": "again", "input": "/far/in#pRoCiD#", "options": {"array_indices": indices}}
+            return "".join(self.submit(directory, "cat", count, hold=True, **fields).notes)
+
+        for index in [1, 2]:
+            self.upload("again", f"/far/in{index}", b"a" * CHUNK)
+        self.assertEqual(notes("1-2", 2), "")
+        self.assertIn("in3 is not in the spool", notes("1-3", 3))
+        first = {"path": "/far/in3", "mode": 0o600, "data": b"a" * CHUNK}
+        request = self.batch.SpoolFilesRequest(spool="again", pieces=[first, {**first, "data": b"rest"}])
+        self.assertRaisesRegex(grpc.RpcError, "no offset", self.queue.SpoolFiles, request, timeout=TIMEOUT)
+        self.queue.SpoolFiles(self.batch.SpoolFilesRequest(spool="again", pieces=[first]), timeout=TIMEOUT)
+        self.assertIn("in3 lacks its last chunk", notes("1-3", 3))
+
+        request = self.batch.ListJobsRequest(selection={"clusters": [reply.clusters[0].cluster]}, whole=True)
+        (listed,) = self.queue.ListJobs(request, timeout=TIMEOUT).jobs
+        self.assertEqual(self.submit(directory, "cat", spool=listed.spec.spool, input="/far/in1").notes, [])
+
+    def test_an_input_returns_only_if_the_job_has_changed_it(self):
+        programs = [("cat in", set()), ("echo >> in", {"/far/in"})]
+        for mode, (script, expected) in itertools.product([0o644, 0o755, 0o700], programs):
+            spool = f"mode{mode}"
+            piece = {"path": "/far/in", "mode": mode, "data": b"input"}
+            self.queue.SpoolFiles(self.batch.SpoolFilesRequest(spool=spool, pieces=[piece]), timeout=TIMEOUT)
+            cluster = self.finish("/far", script, 40, spool=spool, transfer_input={"items": ["/far/in"]})
+            for proc in range(40):
+                request = self.batch.ShowJobRequest(job={"cluster": cluster, "proc": proc})
+                user = [("allot-user-bin", getpass.getuser().encode())]
+                pieces = self.queue.FetchOutput(request, timeout=TIMEOUT, metadata=user)
+                self.assertEqual({it.path for it in pieces if not it.folder}, expected, (oct(mode), script))
 
 
 if __name__ == "__main__":

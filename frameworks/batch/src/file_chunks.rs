@@ -9,8 +9,8 @@ use allotment_proto::internal::allot::FilePiece;
 
 /// The maximum number of file bytes in one chunk.
 pub const CHUNK_BYTES_MAX: usize = 1024 * 1024;
-/// The permissions of a file until its last chunk is written.
-pub(crate) const INCOMPLETE_MODE: u32 = 0o600;
+/// A file has the sticky bit, which means nothing else for files, until its last chunk is written.
+const INCOMPLETE: u32 = 0o1000;
 /// The maximum directory depth that is sent, because symlinks can form cycles.
 const DEPTH_MAX: usize = 64;
 
@@ -111,7 +111,7 @@ pub fn write(piece: &FilePiece, path: &Path) -> io::Result<bool> {
         .read(true)
         .write(true)
         .create_new(piece.offset() == 0)
-        .mode(INCOMPLETE_MODE)
+        .mode(INCOMPLETE | 0o600)
         .open(path)
         .map_err(|error| match error.kind() {
             io::ErrorKind::NotFound if piece.offset() > 0 => {
@@ -138,6 +138,11 @@ pub fn write(piece: &FilePiece, path: &Path) -> io::Result<bool> {
         file.sync_all()?;
     }
     Ok(is_last)
+}
+
+/// Whether [`write()`] has begun a file, and has not had its last chunk.
+pub(crate) fn is_incomplete(metadata: &fs::Metadata) -> bool {
+    metadata.is_file() && metadata.permissions().mode() & INCOMPLETE != 0
 }
 
 // Release 0.1.0 has these names.

@@ -107,7 +107,9 @@ fn n_words(pattern: &JobSpec) -> usize {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum JobTableError {
-    #[error("a job table must be at most {ROWS_MAX} bytes of UTF-8 lines without NUL")]
+    #[error(
+        "a job table must be at most {ROWS_MAX} bytes of UTF-8 lines without NUL, each with a final newline"
+    )]
     InvalidText,
     #[error(
         "row {row} of a job table refers to no pattern, lacks a word for it, or exceeds {ROW_MAX} bytes"

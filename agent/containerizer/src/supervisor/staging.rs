@@ -78,13 +78,6 @@ impl LauncherSupervisor {
                 if let Some(image) = launch.image.as_mut().filter(|_| has_files) {
                     sandbox_login::use_fetched_credentials(image, &sandbox)?;
                 }
-                // A framework can tell by a startup file's timestamp which inputs the task changed.
-                let startup = launch.confinement.startup.as_ref();
-                if startup.is_some_and(|startup| !startup.files.is_empty())
-                    && launch.uris.iter().any(|uri| !uri.executable)
-                {
-                    crate::clock::next_file_time().await;
-                }
                 let project = project::grant_of(launch).transpose()?;
                 if let Some((image, grant)) = launch.image.as_mut().zip(project.as_ref()) {
                     image.working_dir = Some(format!("{SANDBOX}/{}", grant.working_dir()));
@@ -99,6 +92,9 @@ impl LauncherSupervisor {
                     if fetched_by.is_none() && !launch.uris.is_empty() {
                         chown_fetched_files(&sandbox, user).await?;
                     }
+                }
+                if compares_file_times(launch) {
+                    crate::clock::next_file_time().await;
                 }
                 // This follows the image, whose user owns the files.
                 if let Some(grant) = &project {
@@ -132,6 +128,17 @@ impl LauncherSupervisor {
         });
         container.staging = Some(task.abort_handle());
     }
+}
+
+/// Whether the framework may tell which inputs the task has changed by comparing their times with
+/// that of a file that is written at the start.
+fn compares_file_times(launch: &ContainerLaunch) -> bool {
+    let (uris, startup) = (&launch.uris, launch.confinement.startup.as_ref());
+    let Some(startup) = startup.filter(|it| !it.files.is_empty()) else {
+        return !uris.is_empty() && launch.image.is_some() && launch.hides_output_files();
+    };
+    // A task that fetches only its program does not wait. One with inputs has archives to remove.
+    (uris.iter()).any(|uri| !uri.executable || startup.remove_prefix.is_some())
 }
 
 /// Makes the image's main user the owner of the files that root fetched.

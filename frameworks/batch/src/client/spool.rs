@@ -1,5 +1,6 @@
 //! File transfer to and from a queue that does not share this machine's file system.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -15,12 +16,25 @@ use super::newer_files::{FetchedJob, NewerFiles};
 use crate::file_chunks::{self, CHUNK_BYTES_MAX, FileChunks};
 use crate::internal::client::QueueCalls as _;
 use crate::internal::core::outside_machine::{self, AUTOMATIC_SPOOL, OutsideRejection};
-use crate::internal::core::spool;
+use crate::internal::core::{job::n_nodes, spool};
 use crate::internal::project::ResultsArchive;
+use crate::internal::submit::spec;
 use crate::internal::table::{ROWS_FILE, ROWS_SPOOL};
 
 /// The maximum number of chunks per call. Each may cost the queue a disk write.
 const CHUNKS_PER_CALL_MAX: usize = 200;
+
+/// The local input paths of all jobs in a cluster.
+fn inputs(cluster: &ClusterSubmission) -> BTreeSet<String> {
+    let mut paths = BTreeSet::new();
+    for proc_range in &cluster.procs {
+        let job = spec::of_proc(&cluster.template, proc_range.changes.as_ref(), 0);
+        for node in (0..).take_while(|node| u64::from(*node) < n_nodes(&job).unwrap_or(1)) {
+            paths.extend(spool::inputs(&mut spec::of_node(job.clone(), node)).map(std::mem::take));
+        }
+    }
+    paths
+}
 
 /// Uploads the input files of a cluster whose id is assigned, and records the spool in its
 /// template.
@@ -50,12 +64,10 @@ async fn send_as(
     spool: String,
     cluster: &mut ClusterSubmission,
 ) -> anyhow::Result<()> {
-    let mut all = spool::inputs_of(cluster, usize::MAX)
-        .into_iter()
-        .flat_map(|path| {
-            FileChunks::new(&path, &path)
-                .map(move |piece| piece.with_context(|| format!("cannot read {path}")))
-        });
+    let mut all = inputs(cluster).into_iter().flat_map(|path| {
+        FileChunks::new(&path, &path)
+            .map(move |piece| piece.with_context(|| format!("cannot read {path}")))
+    });
     loop {
         let (mut pieces, mut bytes) = (Vec::new(), 0);
         while bytes < 4 * CHUNK_BYTES_MAX

@@ -9,10 +9,12 @@ use super::edit_notes::submitted_attribute_note;
 use super::job::{JobKey, file_transfer};
 use super::launch::base_name;
 use super::output_transfer::named_destinations;
+use super::spool;
 use crate::internal::submit::spec;
+use crate::internal::{job_options, project};
 
 /// Later jobs are not compared, so that a large submission takes no longer than a small one.
-pub(crate) const JOBS_COMPARED: usize = 20;
+const JOBS_COMPARED: usize = 20;
 
 /// The files that a job writes, as far as its description names them.
 pub(super) fn destinations(spec: &JobSpec) -> Vec<String> {
@@ -105,24 +107,43 @@ pub(super) fn job_note(spec: &JobSpec) -> Option<String> {
     })
 }
 
+/// The descriptions of the first [`JOBS_COMPARED`] jobs of a submitted cluster.
+pub(crate) fn first_jobs(cluster: &ClusterSubmission) -> impl Iterator<Item = JobSpec> {
+    // The other jobs of a table differ in their rows.
+    let table = cluster.tables.first();
+    let n_known = table.map_or(u32::MAX, |table| table.first.saturating_add(1));
+    let n_jobs = JOBS_COMPARED.min(n_known as usize);
+    let numbers = match job_options::array_indices(&cluster.template) {
+        Some(array) => Vec::from_iter(array.iter().take(n_jobs)),
+        None => Vec::from_iter((0..).take(n_jobs)),
+    };
+    let ranges = cluster.procs.iter();
+    let changes = ranges.flat_map(|it| repeat_n(it.changes.as_ref(), it.count as usize));
+    let jobs = numbers.into_iter().zip(changes);
+    jobs.map(|(proc, changes)| spec::of_proc(&cluster.template, changes, proc))
+}
+
+/// The warning for a job whose files are copied before the jobs that it waits for have written them.
+fn dependency_note(job: &mut JobSpec) -> Option<String> {
+    job_options::of(job).dependencies.as_ref()?;
+    let is_copied = job.delivery.is_some()
+        || project::is_in(job)
+        || (job.spool.is_some() && spool::inputs(job).next().is_some());
+    is_copied.then(|| {
+        "the job does not get the results of the jobs that it waits for; to use those, submit it \
+         after `allot job wait`, or with --workdir on a shared file system"
+            .to_owned()
+    })
+}
+
 /// The first warning of each kind for the first [`JOBS_COMPARED`] jobs of a submission.
 pub(crate) fn submission_notes(clusters: &[ClusterSubmission]) -> Vec<String> {
-    let jobs = clusters.iter().flat_map(|cluster| {
-        let ranges = cluster.procs.iter();
-        let changes = ranges.flat_map(|it| repeat_n(it.changes.as_ref(), it.count as usize));
-        // The other jobs of a table differ in their rows.
-        let n_known = cluster
-            .tables
-            .first()
-            .map_or(u32::MAX, |table| table.first.saturating_add(1));
-        (0..n_known)
-            .zip(changes)
-            .map(|(proc, it)| spec::of_proc(&cluster.template, it, proc))
-    });
+    let (jobs, mut stale) = (clusters.iter().flat_map(first_jobs), None);
     let (mut own, mut custom, mut shared) = (None, None, SharedOutputs::default());
     // The jobs have no ids yet.
-    for (proc, job) in (0..).zip(jobs.take(JOBS_COMPARED)) {
+    for (proc, mut job) in (0..).zip(jobs.take(JOBS_COMPARED)) {
         own = own.or_else(|| job_note(&job));
+        stale = stale.or_else(|| dependency_note(&mut job));
         custom = custom.or_else(|| submitted_attribute_note(&job));
         shared.add(JobKey { cluster: 0, proc }, None, &job);
     }
@@ -133,5 +154,9 @@ pub(crate) fn submission_notes(clusters: &[ClusterSubmission]) -> Vec<String> {
             spec::PROC_PLACEHOLDER
         )
     });
-    own.into_iter().chain(shared).chain(custom).collect()
+    own.into_iter()
+        .chain(shared)
+        .chain(custom)
+        .chain(stale)
+        .collect()
 }

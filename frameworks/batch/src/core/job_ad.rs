@@ -301,6 +301,12 @@ fn add_exit_attributes(ad: &mut JobAdBuilder<'_>, view: &JobView) {
             ad.integer("HoldReasonSubCode", view.hold_subcode.unwrap_or(0));
         }
         "removed" => ad.text("RemoveReason", reason),
+        // Nothing else in the ad shows that a job was stopped at its time limit.
+        "completed"
+            if view.success == Some(false) && view.exit_code == Some(0) && !reason.is_empty() =>
+        {
+            ad.text("ExitReason", reason);
+        }
         _ => {}
     }
 }

@@ -587,6 +587,11 @@ impl QueueCore {
             self.log(now, key, event);
             self.make_idle(now, key, Some(reason.into()));
         } else {
+            if ending.has_timed_out && is_success(&spec, exit) {
+                // The next event would look like a success.
+                let text = "The job has failed, because it was stopped at its time limit.";
+                self.log(now, key, JobLogEvent::Generic { text });
+            }
             let event = JobLogEvent::Terminated {
                 size,
                 exit,

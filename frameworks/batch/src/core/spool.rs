@@ -9,12 +9,11 @@
 use std::collections::BTreeSet;
 
 use allotment_framework_sdk::Uri;
-use allotment_proto::internal::allot::{ClusterSubmission, FileTransfer, JobSpec, JobUser};
+use allotment_proto::internal::allot::{FileTransfer, JobSpec, JobUser};
 use allotment_types::TaskId;
 
 use super::QueueCore;
-use super::job::{JobKey, n_nodes};
-use crate::internal::submit::spec;
+use super::job::JobKey;
 
 /// Determines the user as whom a job's files are accessed.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -116,18 +115,6 @@ pub fn inputs(spec: &mut JobSpec) -> impl Iterator<Item = &mut String> {
         .chain(program)
         .chain(&mut spec.input)
         .filter(|path| path.starts_with('/'))
-}
-
-/// The local input paths of the jobs in a cluster's first `n_ranges` ranges.
-pub(crate) fn inputs_of(cluster: &ClusterSubmission, n_ranges: usize) -> BTreeSet<String> {
-    let mut paths = BTreeSet::new();
-    for proc_range in cluster.procs.iter().take(n_ranges) {
-        let job = spec::of_proc(&cluster.template, proc_range.changes.as_ref(), 0);
-        for node in (0..).take_while(|node| u64::from(*node) < n_nodes(&job).unwrap_or(1)) {
-            paths.extend(inputs(&mut spec::of_node(job.clone(), node)).map(std::mem::take));
-        }
-    }
-    paths
 }
 
 /// Whether an input is a job's executable or its standard input, and so cannot be a directory.

@@ -257,7 +257,7 @@ impl QueueServer {
             }
             return Err(Status::not_found(format!(
                 "the queue has no stored output for job {key}: it has not completed, was \
-                 removed, or was submitted without -spool"
+                 removed or fetched with `allot job fetch`, or was submitted without -spool"
             )));
         };
         caller.check_is_owner(&cluster.owner)?;

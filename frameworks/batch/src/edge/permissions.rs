@@ -240,17 +240,19 @@ impl QueueCaller {
     /// The directory for the files that the caller spools under `name`. No other caller can address
     /// it.
     pub(crate) fn spool_dir_name(&self, name: &str) -> Result<String, Status> {
+        let owner = self.name().unwrap_or_default().bytes();
+        let suffix = format!(
+            "-{}",
+            String::from_iter(owner.map(|byte| format!("{byte:02x}")))
+        );
+        // A listed job has the directory's name, and can be submitted again.
+        let name = name.strip_suffix(&suffix).unwrap_or(name);
         if !(1..=64).contains(&name.len()) || !name.chars().all(|c| c.is_ascii_alphanumeric()) {
             return Err(Status::invalid_argument(
                 "a spool name must be 1 to 64 letters and digits",
             ));
         }
-        let owner_hex = self
-            .name()
-            .unwrap_or_default()
-            .bytes()
-            .map(|byte| format!("{byte:02x}"));
-        Ok(format!("{name}-{}", owner_hex.collect::<String>()))
+        Ok(format!("{name}{suffix}"))
     }
 
     /// Checks that the caller is this owner. A job's output goes to paths that its submitter chose,

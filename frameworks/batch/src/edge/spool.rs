@@ -27,6 +27,9 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// The maximum directory depth that is sent, because symlinks can form cycles.
 const DEPTH_MAX: usize = 64;
 
+/// It precedes the name of a missing input in that input's URL.
+pub(super) const NOT_UPLOADED: &str = "?not-uploaded=";
+
 /// The input files that agents may fetch, by URL.
 #[derive(Debug)]
 pub(crate) struct InputFileServer {
@@ -127,7 +130,7 @@ impl InputFileServer {
                         let name = path.file_name().unwrap_or_default().to_string_lossy();
                         let name =
                             name.replace(|it: char| !it.is_ascii_alphanumeric() && it != '.', "_");
-                        format!("{}/spool/{token}/{index}?not-uploaded={name}", self.url)
+                        format!("{}/spool/{token}/{index}{NOT_UPLOADED}{name}", self.url)
                     }
                     ServedInput::File(_) => format!("{}/spool/{token}/{index}", self.url),
                     ServedInput::Archive(..) => {

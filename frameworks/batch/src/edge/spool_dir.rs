@@ -22,7 +22,7 @@ use super::http::Streamed;
 use super::permissions::QueueCaller;
 use super::spool_space::TEAM_FILE;
 use crate::file_chunks::{self, FileChunks};
-use crate::internal::core::file_names::JOBS_COMPARED;
+use crate::internal::core::file_names::first_jobs;
 use crate::internal::core::job::JobKey;
 use crate::internal::core::spool::{self, JobFileAccess, rebase_path};
 use crate::internal::core::submit_machine::placeholder_at;
@@ -128,6 +128,15 @@ pub(super) fn store_inputs(
         spool_dir: format!("{root}/{directory}"),
     }
     .inputs();
+    let mut pairs = request.pieces.iter().zip(request.pieces.iter().skip(1));
+    if let Some((_, piece)) =
+        pairs.find(|(a, b)| a.path == b.path && b.offset.is_none() && a.data() != b.data())
+    {
+        return Err(Status::invalid_argument(format!(
+            "a later chunk of {} has no offset, so it would replace the first; set `offset`",
+            piece.path
+        )));
+    }
     for piece in &request.pieces {
         let path = rebase_path(&inputs, &piece.path);
         let path = Path::new(&path);
@@ -166,19 +175,25 @@ pub(super) fn store_inputs(
     Ok(())
 }
 
-/// The warning for the first input of a spooled cluster that has not been uploaded. Blocks.
+/// The warning for the first input of a spooled cluster that is not uploaded whole. Blocks.
 pub(super) fn missing_input_note(root: &str, cluster: &ClusterSubmission) -> Option<String> {
     cluster.template.spool.as_ref()?;
     let stored = JobFileAccess::of_cluster(root, cluster.cluster(), &cluster.template).inputs();
-    let is_missing = |path: &String| {
-        placeholder_at(path).is_none() && !Path::new(&rebase_path(&stored, path)).exists()
-    };
-    let path = spool::inputs_of(cluster, JOBS_COMPARED)
-        .into_iter()
-        .find(is_missing)?;
-    Some(format!(
-        "the input {path} is not in the spool, so its job will be held; upload it with SpoolFiles"
-    ))
+    let mut paths = BTreeSet::new();
+    for mut job in first_jobs(cluster) {
+        paths.extend(spool::inputs(&mut job).map(std::mem::take));
+    }
+    paths.retain(|path| placeholder_at(path).is_none());
+    paths.into_iter().find_map(|path| match fs::metadata(rebase_path(&stored, &path)) {
+        Ok(metadata) if file_chunks::is_incomplete(&metadata) => Some(format!(
+            "the upload of {path} lacks its last chunk, so its job may read only a part; end each \
+             file with a chunk of less than 1 MiB, even an empty one"
+        )),
+        Ok(_) => None,
+        Err(_) => Some(format!(
+            "the input {path} is not in the spool, so its job will be held; upload it with SpoolFiles"
+        )),
+    })
 }
 
 /// The whole chunk that `piece` would replace in the file at `path`, if there is one.
@@ -186,9 +201,7 @@ fn stored_chunk(piece: &FilePiece, path: &Path) -> Option<io::Result<Vec<u8>>> {
     let metadata = path.metadata().ok().filter(fs::Metadata::is_file)?;
     let remaining = metadata.len().saturating_sub(piece.offset());
     let len_max = piece.data().len().max(file_chunks::CHUNK_BYTES_MAX);
-    // Only a file that ends with a full chunk can be incomplete.
-    let is_complete = !(metadata.len()).is_multiple_of(file_chunks::CHUNK_BYTES_MAX as u64)
-        || metadata.mode() & 0o777 != file_chunks::INCOMPLETE_MODE;
+    let is_complete = !file_chunks::is_incomplete(&metadata);
     (piece.offset() == 0 || remaining > 0 || is_complete).then(|| {
         let mut stored = vec![0; usize::try_from(remaining).map_or(len_max, |it| it.min(len_max))];
         File::open(path)?.read_exact_at(&mut stored, piece.offset())?;

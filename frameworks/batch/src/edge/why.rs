@@ -11,6 +11,7 @@ use allotment_framework_sdk::sandbox::Sandbox;
 use allotment_proto::internal::allot::JobView;
 use allotment_types::{Fixed, ResourceName, Resources};
 
+use super::spool::NOT_UPLOADED;
 use crate::internal::core::job::{BatchJobState, JobKey};
 use crate::internal::core::{QueueCore, machine, scalar};
 use crate::internal::job_options::nodes::{NodeMachine, NodeRequest};
@@ -111,6 +112,9 @@ impl JobDiagnosis {
                         "`allot job edit {cluster}.{proc} request_memory={more}` doubles its \
                          memory"
                     ));
+                }
+                if job.reason().contains(NOT_UPLOADED) {
+                    lines.push("first upload that input to its spool, with SpoolFiles".to_owned());
                 }
                 lines.push(format!(
                     "`allot job release {cluster}.{proc}` lets it run again"
