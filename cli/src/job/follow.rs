@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use allotment_batch::internal::client::QueueCalls as _;
 use allotment_batch::internal::client::failover::Reconnection;
-use allotment_batch::internal::client::fetch::recent_remark;
+use allotment_batch::internal::client::remarks::recent_remark;
 use allotment_batch::internal::client::summaries::resuming;
 use allotment_batch::internal::client::{BatchConnection, Connect as _};
 use allotment_proto::allot::{JobSelection, ListJobsRequest, WaitJobsEvent, WaitJobsRequest};

@@ -586,30 +586,35 @@ class SpooledResults(unittest.TestCase):
         return subprocess.check_output(command, env=variables, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT)
 
     def test_nothing_is_lost_without_a_message(self):
-        # Each step is a script, with the files and the texts that it writes.
+        # Each step is a script, the texts that must arrive, and a name that a message must have.
         steps = [
-            ("echo own#pRoCiD# > own#pRoCiD#", {"own0": "own0", "own1": "own1"}),
-            ("echo same#pRoCiD# > same", {"same": "same0"}),
-            ("mkdir deep; echo deep > deep/file", {"deep": "deep"}),
-            ("echo printed; echo file > out#pRoCiD#", {"out": "printed"}),
+            ("echo own#pRoCiD# > own#pRoCiD#", {"own0", "own1"}, ""),
+            ("echo same#pRoCiD# > same", {"same0", "same1"}, "same"),
+            ("mkdir deep; echo deep > deep/file", set(), "deep"),
+            ("echo printed; echo file > out#pRoCiD#", {"file"}, "replaced its stdout"),
         ]
         fetches = [["allot", "job", "fetch"], ["condor_transfer_data"]]
-        for chosen, fetch, is_edited in itertools.product(itertools.combinations(steps, 2), fetches, [False, True]):
-            with self.subTest(steps=chosen, fetch=fetch, is_edited=is_edited):
+        edits = [None, "before the end", "after the end"]
+        orders = [[""], [".0", ".1"], [".1", ".0"]]
+        for chosen, fetch, edit, order in itertools.product(itertools.combinations(steps, 2), fetches, edits, orders):
+            with self.subTest(steps=chosen, fetch=fetch, edit=edit, order=order):
                 directory = self.new_directory()
-                script = "; ".join(script for script, _ in chosen)
-                cluster = self.finish(directory, script, 2, output=f"{directory}/out#pRoCiD#")
-                ledger = {name: text for _, written in chosen for name, text in written.items()}
-                if is_edited:
+                script = "; ".join(script for script, _, _ in chosen)
+                cluster = self.submit(directory, script, 2, output=f"{directory}/out#pRoCiD#", hold=True).clusters[0].cluster
+                selection = {"clusters": [cluster]}
+                if edit == "before the end":
                     time.sleep(0.05)
                     (directory / "own1").write_text("mine")
-                said = self.say(*fetch, cluster)
-                found = {it.read_text().strip() for it in directory.iterdir()}
-                self.assertEqual("mine" in found, is_edited)
-                for name, text in ledger.items():
-                    self.assertTrue(text in found or name in said, (name, found, said))
-                if len(ledger) == 3 and "own0" in ledger and not is_edited:
-                    self.assertEqual(said.count("note:"), 1, said)
+                self.queue.ReleaseJobs(self.batch.JobActionRequest(selection=selection), timeout=TIMEOUT)
+                list(self.queue.WaitJobs(self.batch.WaitJobsRequest(selection=selection), timeout=TIMEOUT))
+                if edit == "after the end":
+                    time.sleep(0.05)
+                    (directory / "own1").write_text("mine")
+                said = "".join(self.say(*fetch, f"{cluster}{proc}") for proc in order)
+                found = {it.read_text().strip() for it in directory.iterdir()} - {""}
+                self.assertEqual(found, set().union(*(texts for _, texts, _ in chosen), ["mine"] if edit else []))
+                for _, _, name in chosen:
+                    self.assertIn(name, said)
 
     def test_a_fetch_says_what_it_lacks_or_has_from_another_run(self):
         directory = self.new_directory()
@@ -621,10 +626,13 @@ class SpooledResults(unittest.TestCase):
         script = "trap 'exit 0' TERM; touch partial; sleep 999 & wait"
         limit = {"time_limit_seconds": 1}
         cluster = self.finish(directory, script, output_on_success=True, log=f"{directory}/log", options=limit)
-        self.say("allot", "job", "fetch", cluster)
+        self.assertIn("1 of the job(s) failed", self.say("allot", "job", "fetch", cluster))
         self.assertFalse((directory / "partial").exists())
         self.assertIn("time limit", (directory / "log").read_text())
         self.assertIn("time limit", self.say("condor_history", cluster, "-af", "ExitReason"))
+
+        cluster = self.finish(directory, "mkdir all; ln -s . all/link", transfer_output={"items": ["all"]})
+        self.assertIn("all/link was not returned", self.say("allot", "job", "wait", cluster))
 
         self.upload("results", "/far/result", b"old")
         reply = self.submit(directory, "cat", input="/far/result", options={"dependencies": f"afterany:{cluster}"})
@@ -668,6 +676,19 @@ class SpooledResults(unittest.TestCase):
         self.assertRaisesRegex(grpc.RpcError, "no offset", self.queue.SpoolFiles, request, timeout=TIMEOUT)
         self.queue.SpoolFiles(self.batch.SpoolFilesRequest(spool="again", pieces=[first]), timeout=TIMEOUT)
         self.assertIn("in3 lacks its last chunk", notes("1-3", 3))
+
+        for name, n_notes in [("a", 0), ("b", 1)]:
+            self.upload("twice", f"/far/all/{name}", b"")
+            fields = {"spool": "twice", "hold": True, "transfer_input": {"items": ["/far/all"]}}
+            self.assertEqual(len(self.submit(directory, "true", **fields).notes), n_notes)
+
+        template = {"executable": "/bin/cat", "transfer_executable": False, "initial_dir": "/far", "spool": "again", "hold": True}
+        patterns = [{"input": "/far/\ufdd00\ufdd1", "output": "/far/\ufdd01\ufdd1"}]
+        for rows, expected in [(b"0 in1 a\n0 in2 b\n", ""), (b"0 in1 a\n0 in2 a\n", "/far/a"), (b"0 in1 a\n0 in4 b\n", "/far/in4")]:
+            cluster = {"owner": "ann", "batch_name": "", "template": template, "procs": [{"count": 2}]}
+            request = self.batch.SubmitJobsRequest(clusters=[{**cluster, "tables": [{"first": 0, "patterns": patterns, "rows": rows}]}])
+            said = "".join(self.queue.SubmitJobs(request, timeout=TIMEOUT).notes)
+            self.assertEqual(re.findall(r"/far/\w+", said), [expected] if expected else [])
 
         request = self.batch.ListJobsRequest(selection={"clusters": [reply.clusters[0].cluster]}, whole=True)
         (listed,) = self.queue.ListJobs(request, timeout=TIMEOUT).jobs

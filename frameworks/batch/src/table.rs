@@ -153,6 +153,23 @@ fn parse(row: &str) -> Option<(usize, &str)> {
     Some((index.parse().ok()?, words))
 }
 
+/// The first `n` rows of a submitted table. `None` if they are invalid.
+pub(crate) fn first_rows(table: &JobTable, n: usize) -> Option<IndexedJobTable> {
+    let rows = table.rows.as_ref()?;
+    let lines = rows.split_inclusive(|byte| *byte == b'\n');
+    let rows = Some(rows.slice(..lines.take(n).map(<[u8]>::len).sum::<usize>()));
+    let table = IndexedJobTable::new(JobTable {
+        rows,
+        ..table.clone()
+    })
+    .ok()?;
+    let is_small = |row: JobTableRow<'_>| count_marks(row.pattern) <= MARKS_MAX;
+    (table
+        .procs()
+        .all(|proc| table.row(proc).is_some_and(is_small)))
+    .then_some(table)
+}
+
 impl From<&IndexedJobTable> for JobTable {
     fn from(table: &IndexedJobTable) -> Self {
         Self {

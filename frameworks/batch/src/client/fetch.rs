@@ -5,11 +5,10 @@ use std::io::BufRead as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use allotment_proto::internal::allot::{
-    JobActionRequest, JobId, JobSelection, JobView, ListHistoryRequest,
-};
+use allotment_proto::internal::allot::{JobActionRequest, JobId, JobSelection, ListHistoryRequest};
 
 use super::newer_files::{FetchedJob, NewerFiles};
+use super::remarks::{FetchRemarks, JobOutcome};
 use super::summaries::resuming;
 use super::{BatchConnection, Connect, spool};
 use crate::internal::client::QueueCalls as _;
@@ -22,8 +21,6 @@ use crate::internal::project::NOTES_PREFIX;
 const REMOVAL_BATCH: usize = 500;
 /// How many notes of a cluster are returned. With more, their file stays.
 const NOTES_MAX: usize = 10;
-/// A wait looks at this many jobs for a remark, so that it ends as soon for a large array.
-const REMARKED_JOBS_MAX: u32 = 20;
 
 /// Whose output is fetched. A path means a file of the submit machine, so the default is that one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,7 +70,7 @@ pub async fn fetch(
     let (mut report, mut denied) = (FetchReport::default(), BTreeSet::new());
     let host = nix::unistd::gethostname().unwrap_or_default();
     let newer = tokio::sync::Mutex::new(NewerFiles::with_margin(margin));
-    let (mut unwritten, mut n_requested, mut remark) = (None, 0, None);
+    let (mut unwritten, mut n_requested, mut fetched_jobs) = (None, 0, FetchRemarks::default());
     let waiting = resuming(queue, batch, async |batch, _| list(batch, selection).await).await?;
     for jobs in waiting.chunks(REMOVAL_BATCH) {
         let mut removal = JobActionRequest {
@@ -119,14 +116,16 @@ pub async fn fetch(
                 .clusters
                 .insert((job.id.cluster, job.directory.clone()));
             removal.selection.jobs.push(job.id);
-            remark = remark.or(job.remark.clone());
+            fetched_jobs.add(&job.outcome);
         }
         report.n_jobs += removal.selection.jobs.len();
         remove(queue, batch, removal).await?;
     }
     let mut notes = newer.into_inner().into_notes();
-    // A wait prints it for all jobs, spooled or not.
-    notes.extend(remark.filter(|_| scope != FetchScope::Automatic));
+    // A wait reports on all jobs itself, spooled or not.
+    if scope != FetchScope::Automatic {
+        notes.extend(fetched_jobs.into_notes());
+    }
     if n_requested > 0 {
         notes.push(format!(
             "the output of {n_requested} job(s) waits in the cluster, because they were spooled on \
@@ -191,27 +190,7 @@ struct SpooledJob {
     is_automatic: bool,
     directory: PathBuf,
     fetched: FetchedJob,
-    remark: Option<String>,
-}
-
-/// What the queue has to say about a job that succeeded, such as that some of its files are missing.
-pub(crate) fn remark_on(job: &JobView) -> Option<String> {
-    let remark = job.reason.as_ref().filter(|_| job.success())?;
-    Some(format!("job {}.{}: {remark}", job.cluster, job.proc))
-}
-
-/// The first remark on the selected jobs that ended last.
-pub async fn recent_remark(
-    batch: &mut BatchConnection,
-    selection: &JobSelection,
-) -> Option<String> {
-    let request = ListHistoryRequest {
-        selection: Some(selection.clone()),
-        limit: Some(REMARKED_JOBS_MAX),
-        ..ListHistoryRequest::default()
-    };
-    let page = batch.queue().list_history(request).await.ok()?;
-    page.get_ref().jobs.iter().find_map(remark_on)
+    outcome: JobOutcome,
 }
 
 async fn list(
@@ -233,7 +212,7 @@ async fn list(
                 host: job_options::of(spec).submit_host.clone(),
                 directory: spec.initial_dir().into(),
                 fetched: FetchedJob::from(&job),
-                remark: remark_on(&job),
+                outcome: JobOutcome::from(&job),
             })
         }));
         if !page.more {

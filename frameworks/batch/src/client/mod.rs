@@ -7,6 +7,7 @@
 //! - [`failover`]: calls that continue at the next leader. [`summaries`]: long lists, and waiting.
 //! - [`interactive`]: signals and shells of interactive jobs. [`history`]: requests for replays.
 //! - [`projects`]: uploads snapshots. [`fetch`]: downloads the output that waits in the queue.
+//! - `newer_files`: which of two versions gets a name. [`remarks`]: what a download lacks.
 //! - [`account`]: fair-share accounts. `ids`: job ids. `files`: text files.
 //! - `slurm_jobs`: steps, mail and the requeue of finished jobs.
 //! - `output`: the destination of command output ([`CommandOutput`]).
@@ -24,6 +25,7 @@ pub mod interactive;
 pub(crate) mod newer_files;
 mod output;
 pub mod projects;
+pub mod remarks;
 mod slurm_jobs;
 pub(crate) mod spool;
 pub mod submit;

@@ -1,7 +1,7 @@
-//! Keeps a download from silently replacing what was written after its job had ended, or by another
-//! job of its cluster.
+//! Keeps a download from destroying a file that was written after its job was submitted, by the user
+//! or by another job.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read as _};
 use std::path::{Path, PathBuf};
@@ -11,20 +11,45 @@ use allotment_proto::internal::allot::JobView;
 
 use crate::internal::core::job::JobKey;
 
+/// A download names this many files, and counts the others.
+const NOTES_MAX: usize = 10;
+
 /// The job whose files are being downloaded.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FetchedJob {
     pub(super) key: JobKey,
+    submitted: Option<SystemTime>,
     ended: Option<SystemTime>,
 }
 
 impl From<&JobView> for FetchedJob {
     fn from(job: &JobView) -> Self {
         let (cluster, proc) = (job.cluster, job.proc);
+        let time = |seconds| UNIX_EPOCH.checked_add(Duration::try_from_secs_f64(seconds).ok()?);
         Self {
             key: JobKey { cluster, proc },
-            ended: (job.ended_at)
-                .and_then(|it| UNIX_EPOCH.checked_add(Duration::try_from_secs_f64(it).ok()?)),
+            submitted: time(job.submitted_at),
+            ended: job.ended_at.and_then(time),
+        }
+    }
+}
+
+/// When a file was last written, compared with the job that has another version of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum FileAge {
+    BeforeSubmission,
+    BeforeEnd,
+    AfterEnd,
+}
+
+impl FetchedJob {
+    fn age_of(self, modified: SystemTime, margin: Duration) -> FileAge {
+        if self.ended.is_some_and(|at| modified > at + margin) {
+            FileAge::AfterEnd
+        } else if self.submitted.is_some_and(|at| modified > at) {
+            FileAge::BeforeEnd
+        } else {
+            FileAge::BeforeSubmission
         }
     }
 }
@@ -33,14 +58,13 @@ impl From<&JobView> for FetchedJob {
 #[derive(Debug, Default)]
 pub(crate) struct NewerFiles {
     /// A file keeps its name if it has changed more than this after a job ended. Without it, the
-    /// job's file takes the name, as `condor_transfer_data` must have it, and the other moves aside.
+    /// job's file always takes the name, as it does with HTCondor's `condor_transfer_data`.
     margin: Option<Duration>,
-    /// The files that this download has written, each with its job.
-    written: BTreeMap<PathBuf, JobKey>,
-    /// One for each file that was newer than a job's.
+    /// These files may be new only because this download has written them.
+    written: BTreeSet<PathBuf>,
     notes: Vec<String>,
-    /// The first file that two jobs of a cluster wrote, and how often that happened.
-    shared: Option<(String, usize)>,
+    /// The number of files of which two versions are kept.
+    n_kept: usize,
 }
 
 impl NewerFiles {
@@ -51,76 +75,77 @@ impl NewerFiles {
         }
     }
 
-    /// Moves the complete file `draft`, which `job` has written for `target`, into place.
+    /// Moves the complete file `draft`, which `job` has written for `target`, into place. As on a
+    /// shared file system, the later version has the name. The other one is kept beside it, unless it
+    /// is older than the submission.
     pub(super) fn place(&mut self, job: FetchedJob, draft: &Path, target: &Path) -> io::Result<()> {
-        // The next download compares this time with its own job's end.
-        if let Some(ended) = job.ended.filter(|it| *it < SystemTime::now()) {
-            // Not every network file system can set it.
-            let _ = File::open(draft).and_then(|file| file.set_modified(ended));
-        }
         let (key, name) = (job.key, target.display());
-        let limit = job.ended.map(|at| at + self.margin.unwrap_or_default());
         let existing = target.metadata().ok();
         let modified = existing.as_ref().and_then(|it| it.modified().ok());
-        let is_newer = modified.zip(limit).is_some_and(|(at, limit)| at > limit);
-        let differs = || !has_same_contents(draft, target).unwrap_or(false);
-        match self.written.get(target) {
-            Some(other) if *other != key && other.cluster == key.cluster && differs() => {
-                let first = || {
-                    let note = format!("job {key} replaced the {name} of job {other}");
-                    (note, 0)
-                };
-                self.shared.get_or_insert_with(first).1 += 1;
-            }
-            None if is_newer && !differs() => {
-                // It keeps its time, so that an even older job cannot replace it.
-                let file = File::open(draft);
-                let _ = modified.map(|at| file.and_then(|file| file.set_modified(at)));
-                return fs::rename(draft, target);
-            }
-            None if is_newer && self.margin.is_some() => {
-                let beside = target.with_added_extension(format!("~{key}~"));
-                self.notes.push(format!(
-                    "{name} stays, because it has changed since job {key} ended; the job's version \
-                     is {}",
-                    beside.display()
-                ));
-                return fs::rename(draft, beside);
-            }
-            // `condor_submit` may have created an empty one, by a clock that is ahead.
-            None if is_newer && existing.is_some_and(|it| it.len() > 0) => {
-                let aside = first_free_backup(target);
-                fs::rename(target, &aside)?;
-                self.notes.push(format!(
-                    "{name} had changed since job {key} ended; that version is now {}",
-                    aside.display()
-                ));
-            }
-            Some(_) | None => {}
+        let age = modified.map(|at| job.age_of(at, self.margin.unwrap_or_default()));
+        let stays = age == Some(FileAge::AfterEnd)
+            && self.margin.is_some()
+            && !self.written.contains(target);
+        let is_contested = age.is_some_and(|it| it != FileAge::BeforeSubmission)
+            && !has_same_contents(draft, target).unwrap_or(false);
+        // The next download compares this time with its own job's.
+        let time = if stays && !is_contested {
+            modified
+        } else {
+            job.ended
+        };
+        if let Some(time) = time.filter(|it| *it < SystemTime::now()) {
+            // Not every network file system can set it.
+            let _ = File::open(draft).and_then(|file| file.set_modified(time));
         }
-        self.written.insert(target.to_owned(), key);
+        if is_contested && stays {
+            let beside = unused_name(target, &key.to_string());
+            fs::rename(draft, &beside)?;
+            self.note(format!(
+                "{name} stays, because it has changed since job {key} ended; the job's version is {}",
+                beside.display()
+            ));
+            return Ok(());
+        }
+        if is_contested && existing.is_some_and(|it| it.len() > 0) {
+            let aside = unused_name(target, &format!("before-{key}"));
+            fs::rename(target, &aside)?;
+            self.note(format!(
+                "job {key} replaces {name}, which you or another job wrote after its submission; \
+                 that version is now {}",
+                aside.display()
+            ));
+        }
+        if !stays {
+            self.written.insert(target.to_owned());
+        }
         fs::rename(draft, target)
     }
 
+    fn note(&mut self, note: String) {
+        self.n_kept += 1;
+        if self.n_kept <= NOTES_MAX {
+            self.notes.push(note);
+        }
+    }
+
     pub(crate) fn into_notes(mut self) -> Vec<String> {
-        self.notes.extend(self.shared.map(|(first, n)| {
-            format!(
-                "{first} ({n} such file(s) in all); to keep each, put the job's number into the name"
-            )
-        }));
+        if let n @ 1.. = self.n_kept.saturating_sub(NOTES_MAX) {
+            (self.notes).push(format!(
+                "{n} more file(s) are kept with names that end in ~"
+            ));
+        }
         self.notes
     }
 }
 
-fn first_free_backup(path: &Path) -> PathBuf {
-    let mut number = 1;
-    loop {
-        let backup = path.with_added_extension(format!("~{number}~"));
-        if backup.symlink_metadata().is_err() {
-            return backup;
-        }
-        number += 1;
+/// `PATH.~TAG~`, with as many more tildes as it takes to replace nothing.
+fn unused_name(path: &Path, tag: &str) -> PathBuf {
+    let mut name = path.with_added_extension(format!("~{tag}~"));
+    while name.symlink_metadata().is_ok() {
+        name.as_mut_os_string().push("~");
     }
+    name
 }
 
 fn has_same_contents(a: &Path, b: &Path) -> io::Result<bool> {

@@ -46,8 +46,8 @@ use allotment_proto::internal::allot::{JobId, JobView, ReadJobLogRequest, ShowJo
 use futures_util::future::LocalBoxFuture;
 
 use crate::internal::client::QueueCalls as _;
-use crate::internal::client::fetch::remark_on;
 use crate::internal::client::newer_files::NewerFiles;
+use crate::internal::client::remarks::FetchRemarks;
 use crate::internal::client::{BatchClientError, CommandOutput, parse_job, spool};
 use crate::internal::submit::branches::VERSION;
 use args::{CondorArgs, OptionArity};
@@ -271,19 +271,20 @@ async fn transfer_data(
         return Err(BatchClientError::NotFound(text).into());
     }
     completed.sort_by(|(a, _), (b, _)| a.ended_at().total_cmp(&b.ended_at()));
-    let mut newer = NewerFiles::default();
+    let (mut newer, mut remarks) = (NewerFiles::default(), FetchRemarks::default());
     let download = async {
         for (job, _) in &completed {
             let refused = spool::fetch(&mut batch, job.into(), &mut newer).await?;
             if let Some(status) = refused.filter(|_| !args.positional.is_empty()) {
                 return Err(batch.call_error(&status));
             }
+            remarks.add(&job.into());
         }
         Ok(())
     };
     let downloaded = download.await;
     let mut notes = newer.into_notes();
-    notes.extend(completed.iter().find_map(|(job, _)| remark_on(job)));
+    notes.extend(remarks.into_notes());
     notes.iter().for_each(|note| output.note(note));
     downloaded?;
     if let Some(job) = unfinished {

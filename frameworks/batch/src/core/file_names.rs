@@ -11,7 +11,7 @@ use super::launch::base_name;
 use super::output_transfer::named_destinations;
 use super::spool;
 use crate::internal::submit::spec;
-use crate::internal::{job_options, project};
+use crate::internal::{job_options, project, table};
 
 /// Later jobs are not compared, so that a large submission takes no longer than a small one.
 const JOBS_COMPARED: usize = 20;
@@ -109,9 +109,13 @@ pub(super) fn job_note(spec: &JobSpec) -> Option<String> {
 
 /// The descriptions of the first [`JOBS_COMPARED`] jobs of a submitted cluster.
 pub(crate) fn first_jobs(cluster: &ClusterSubmission) -> impl Iterator<Item = JobSpec> {
-    // The other jobs of a table differ in their rows.
     let table = cluster.tables.first();
-    let n_known = table.map_or(u32::MAX, |table| table.first.saturating_add(1));
+    let rows = table.and_then(|it| table::first_rows(it, JOBS_COMPARED));
+    let n_known = match (&rows, table) {
+        (Some(rows), _) if cluster.tables.len() > 1 => rows.procs().end,
+        (None, Some(invalid)) => invalid.first,
+        _ => u32::MAX,
+    };
     let n_jobs = JOBS_COMPARED.min(n_known as usize);
     let numbers = match job_options::array_indices(&cluster.template) {
         Some(array) => Vec::from_iter(array.iter().take(n_jobs)),
@@ -120,7 +124,16 @@ pub(crate) fn first_jobs(cluster: &ClusterSubmission) -> impl Iterator<Item = Jo
     let ranges = cluster.procs.iter();
     let changes = ranges.flat_map(|it| repeat_n(it.changes.as_ref(), it.count as usize));
     let jobs = numbers.into_iter().zip(changes);
-    jobs.map(|(proc, changes)| spec::of_proc(&cluster.template, changes, proc))
+    jobs.map(move |(proc, changes)| {
+        let row = rows.as_ref().and_then(|it| it.row(proc));
+        let mut job = spec::of_proc(
+            &cluster.template,
+            row.map(|it| it.pattern).or(changes),
+            proc,
+        );
+        row.inspect(|row| table::fill_spec(&mut job, &row.words()));
+        job
+    })
 }
 
 /// The warning for a job whose files are copied before the jobs that it waits for have written them.

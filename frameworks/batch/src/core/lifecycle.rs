@@ -389,7 +389,10 @@ impl QueueCore {
                     nix::libc::ENOENT => "create its directory",
                     _ => "make it writable",
                 };
-                let reason = format!("cannot write {path}: {error}; {fix} and release the job");
+                let mut reason = format!("cannot write {path}: {error}; {fix} and release the job");
+                if code == codes::INITIAL_DIR && errno.cast_signed() == nix::libc::ENOENT {
+                    reason += ", or submit it with a spool if the queue does not see your machine";
+                }
                 self.hold_and_acknowledge(now, key, code, errno, &reason);
             }
             Err(OutputTransferError::Fetch { name, error })

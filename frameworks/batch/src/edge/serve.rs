@@ -258,15 +258,15 @@ impl QueueServer {
         let mut notes = submission_notes(&request.clusters);
         // Only a caller that chose its spool can have forgotten an upload.
         if !is_spooled && !spools.is_empty() {
-            let root = self.spool_dir.clone();
+            let (space, root) = (Arc::clone(&self.space), self.spool_dir.clone());
             let find = move || {
                 let mut clusters = request.clusters.iter();
-                let note = clusters.find_map(|it| spool_dir::missing_input_note(&root, it));
+                let note = clusters.find_map(|it| spool_dir::input_note(&space, &root, it));
                 Ok((request, note))
             };
-            let missing;
-            (request, missing) = blocking(find).await?;
-            notes.extend(missing);
+            let note;
+            (request, note) = blocking(find).await?;
+            notes.extend(note);
         }
         let (request, failures) = self.resolve_dependencies(request).await?;
         // A submission is atomic, so its first cluster stands for all.

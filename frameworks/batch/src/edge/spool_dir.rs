@@ -20,7 +20,7 @@ use tonic::Status;
 use super::dag_status::DAGS_DIRECTORY;
 use super::http::Streamed;
 use super::permissions::QueueCaller;
-use super::spool_space::TEAM_FILE;
+use super::spool_space::{SpoolSpace, TEAM_FILE};
 use crate::file_chunks::{self, FileChunks};
 use crate::internal::core::file_names::first_jobs;
 use crate::internal::core::job::JobKey;
@@ -175,9 +175,15 @@ pub(super) fn store_inputs(
     Ok(())
 }
 
-/// The warning for the first input of a spooled cluster that is not uploaded whole. Blocks.
-pub(super) fn missing_input_note(root: &str, cluster: &ClusterSubmission) -> Option<String> {
-    cluster.template.spool.as_ref()?;
+/// The warning for the first input of a spooled cluster that may differ from what was meant. Blocks.
+pub(super) fn input_note(
+    space: &SpoolSpace,
+    root: &str,
+    cluster: &ClusterSubmission,
+) -> Option<String> {
+    let name = cluster.template.spool.as_ref()?;
+    let was_submitted = space.submitted().contains(name);
+    let is_reused = was_submitted && space.uploads().contains_key(name);
     let stored = JobFileAccess::of_cluster(root, cluster.cluster(), &cluster.template).inputs();
     let mut paths = BTreeSet::new();
     for mut job in first_jobs(cluster) {
@@ -188,6 +194,10 @@ pub(super) fn missing_input_note(root: &str, cluster: &ClusterSubmission) -> Opt
         Ok(metadata) if file_chunks::is_incomplete(&metadata) => Some(format!(
             "the upload of {path} lacks its last chunk, so its job may read only a part; end each \
              file with a chunk of less than 1 MiB, even an empty one"
+        )),
+        Ok(metadata) if metadata.is_dir() && is_reused => Some(format!(
+            "the spool was used before, so all its jobs get both the earlier and the new uploads in \
+             {path}; use a new spool name for each submission"
         )),
         Ok(_) => None,
         Err(_) => Some(format!(

@@ -470,24 +470,9 @@ async fn transfer(
         }
     }
     let packed = PackedResults::take(&sandbox, &entries, &mut manifest.files).await?;
-    let mut remarks = Vec::from_iter(output_transfer::replacement_remark(&manifest.files));
-    // An archive names the directories itself, and a checkpoint's run is not the last.
-    if let Some(OutputSelection::Changed { inputs }) =
-        request.wanted.as_ref().map(|it| &it.selection)
-        && packed.is_none()
-        && request.checkpoint.is_none()
-    {
-        let is_touched = output_transfer::touched_by_run(&entries, inputs);
-        entries.retain(|it| it.directory && is_touched(it));
-        let skipped = sandbox.filled_directories(&entries, 1).await;
-        remarks.extend(skipped.iter().map(|name| {
-            format!(
-                "its directory {name} was not returned; only those in transfer_output_files are \
-                 (`transfer_output` over gRPC)"
-            )
-        }));
-    }
-    for remark in remarks {
+    // An archive names the directories itself.
+    entries.retain(|_| packed.is_none());
+    for remark in sandbox.remarks(entries, &manifest).await {
         let task = request.task.clone();
         let noted = core.update(move |core| core.on_transfer_remark(&task, &remark));
         let _term_ended = noted.await;
@@ -562,6 +547,8 @@ pub(super) struct TransferManifest {
     pub(super) remapped: Vec<TransferFile>,
     /// The expected files that do not exist.
     pub(super) missing: Vec<String>,
+    /// The first entry of an output directory that cannot be transferred.
+    pub(super) skipped: Option<String>,
 }
 
 pub(super) async fn run_blocking<T: Send + 'static>(

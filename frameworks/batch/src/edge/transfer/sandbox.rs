@@ -10,7 +10,10 @@ use futures_util::StreamExt as _;
 
 use super::{TransferAttemptError, TransferManifest};
 use crate::edge::submit_files::output::OutputWriter;
-use crate::internal::core::output_transfer::{WantedOutput, is_internal_file, is_plain_name};
+use crate::internal::core::output_transfer::{
+    OutputSelection, WantedOutput, is_internal_file, is_plain_name, replacement_remark,
+    touched_by_run,
+};
 use crate::internal::core::{OutputTransfer, OutputTransferError, TransferFile, plugins};
 
 /// The number of attempts to read a file, each resuming where the last one stopped, with a backoff
@@ -74,6 +77,33 @@ impl RunSandbox<'_> {
             }
         }
         names
+    }
+
+    /// What the user must know about the files that `manifest` leaves out. `entries` are those at the
+    /// top of the sandbox.
+    pub(super) async fn remarks(
+        &self,
+        mut entries: Vec<SandboxEntry>,
+        manifest: &TransferManifest,
+    ) -> Vec<String> {
+        let mut remarks = Vec::from_iter(replacement_remark(&manifest.files));
+        remarks.extend(manifest.skipped.iter().map(|path| {
+            format!("{path} was not returned, because it is a link, a device or nested too deeply")
+        }));
+        let selection = self.transfer.wanted.as_ref().map(|it| &it.selection);
+        if let (Some(OutputSelection::Changed { inputs }), None) =
+            (selection, &self.transfer.checkpoint)
+        {
+            let is_touched = touched_by_run(&entries, inputs);
+            entries.retain(|it| it.directory && is_touched(it));
+            remarks.extend(self.filled_directories(&entries, 1).await.iter().map(|name| {
+                format!(
+                    "its directory {name} was not returned; only those in transfer_output_files are \
+                     (`transfer_output` over gRPC)"
+                )
+            }));
+        }
+        remarks
     }
 
     /// Whether a name resolves to a regular file within the sandbox.
@@ -188,8 +218,7 @@ impl RunSandbox<'_> {
                         .files
                         .push(TransferFile::from_entry(&entry, below, &destination));
                 } else {
-                    let task = &self.transfer.task;
-                    tracing::warn!(%task, path = below, "only files and directories can be transferred");
+                    manifest.skipped.get_or_insert(below);
                 }
             }
         }
