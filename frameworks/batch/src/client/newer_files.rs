@@ -7,6 +7,7 @@ use std::io::{self, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use allotment_framework_sdk::runtime;
 use allotment_proto::internal::allot::JobView;
 
 use crate::internal::core::job::JobKey;
@@ -94,7 +95,8 @@ impl NewerFiles {
         } else {
             job.ended
         };
-        if let Some(time) = time.filter(|it| *it < SystemTime::now()) {
+        let now = UNIX_EPOCH + Duration::from_nanos(runtime::now().as_nanos());
+        if let Some(time) = time.filter(|it| *it < now) {
             // Not every network file system can set it.
             let _ = File::open(draft).and_then(|file| file.set_modified(time));
         }

@@ -39,7 +39,9 @@ pub(crate) struct FetchRemarks {
 impl FetchRemarks {
     pub(crate) fn add(&mut self, outcome: &JobOutcome) {
         match outcome {
-            JobOutcome::Succeeded(remark) => self.remark = self.remark.take().or(remark.clone()),
+            JobOutcome::Succeeded(remark) => {
+                self.remark = self.remark.take().or_else(|| remark.clone());
+            }
             JobOutcome::Failed(key) => self.failed.get_or_insert((*key, 0)).1 += 1,
         }
     }

@@ -1,0 +1,180 @@
+"""The files of spooled jobs, from their upload to their download. It runs as `test_protocols.py` does."""
+
+import getpass
+import itertools
+import os
+import re
+import subprocess
+import tempfile
+import time
+import unittest
+from pathlib import Path
+
+import grpc
+import test_protocols
+from test_protocols import CHUNK, SERVERS, TIMEOUT
+
+setUpModule = test_protocols.setUpModule
+
+
+class SpooledJobs(unittest.TestCase):
+    setUp = test_protocols.JobOptions.setUp
+    upload = test_protocols.JobOptions.upload
+
+    def submit(self, directory, script, count=1, **fields):
+        template = {"executable": "/bin/sh", "transfer_executable": False, "arguments": {"items": ["-c", script]}}
+        template |= {"initial_dir": str(directory), "spool": "results", "numbered": True, **fields}
+        cluster = {"owner": getpass.getuser(), "batch_name": "", "template": template, "procs": [{"count": count}]}
+        return self.queue.SubmitJobs(self.batch.SubmitJobsRequest(clusters=[cluster]), timeout=TIMEOUT)
+
+    def finish(self, *arguments, **fields):
+        cluster = self.submit(*arguments, **fields).clusters[0].cluster
+        list(self.queue.WaitJobs(self.batch.WaitJobsRequest(selection={"clusters": [cluster]}), timeout=TIMEOUT))
+        return cluster
+
+    def new_directory(self):
+        return Path(self.enterContext(tempfile.TemporaryDirectory()))
+
+    def say(self, program, *arguments):
+        link = self.new_directory() / program
+        link.symlink_to(os.environ["ALLOT_TEST_BINARY"])
+        variables = {"ALLOT_MASTER": SERVERS["master"], "HOME": str(link.parent)}
+        command = [link, *map(str, arguments)]
+        return subprocess.check_output(command, env=variables, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT)
+
+
+class Ledger(SpooledJobs):
+    """The oracle is a ledger of what was written: each text is on the disk, or a message names its file."""
+
+    def test_fetch(self):
+        self.check(["allot", "job", "fetch"])
+
+    def test_transfer_data(self):
+        self.check(["condor_transfer_data"])
+
+    def check(self, fetch):
+        # Each step is a script, the texts that must arrive, and a name that a message must have.
+        steps = [
+            ("echo own#pRoCiD# > own#pRoCiD#", {"own0", "own1"}, ""),
+            ("echo same#pRoCiD# > same", {"same0", "same1"}, "same"),
+            ("mkdir deep; echo deep > deep/file", set(), "deep"),
+            ("echo printed; echo file > out#pRoCiD#", {"file"}, "replaced its stdout"),
+        ]
+        edits = [None, "before the end", "after the end"]
+        orders = [[""], [".0", ".1"], [".1", ".0"]]
+        for chosen, edit, order in itertools.product(itertools.combinations(steps, 2), edits, orders):
+            with self.subTest(steps=chosen, edit=edit, order=order):
+                directory = self.new_directory()
+                script = "; ".join(script for script, _, _ in chosen)
+                cluster = self.submit(directory, script, 2, output=f"{directory}/out#pRoCiD#", hold=True).clusters[0].cluster
+                selection = {"clusters": [cluster]}
+                if edit == "before the end":
+                    time.sleep(0.05)
+                    (directory / "own1").write_text("mine")
+                self.queue.ReleaseJobs(self.batch.JobActionRequest(selection=selection), timeout=TIMEOUT)
+                list(self.queue.WaitJobs(self.batch.WaitJobsRequest(selection=selection), timeout=TIMEOUT))
+                if edit == "after the end":
+                    time.sleep(0.05)
+                    (directory / "own1").write_text("mine")
+                said = "".join(self.say(*fetch, f"{cluster}{proc}") for proc in order)
+                found = {it.read_text().strip() for it in directory.iterdir()} - {""}
+                self.assertEqual(found, set().union(*(texts for _, texts, _ in chosen), ["mine"] if edit else []))
+                for _, _, name in chosen:
+                    self.assertIn(name, said)
+
+
+class Warnings(SpooledJobs):
+    def test_a_fetch_says_what_it_lacks_or_has_from_another_run(self):
+        directory = self.new_directory()
+        directory.chmod(0o777)
+        script = f"[ -e {directory}/tried ] || {{ touch {directory}/tried stale; exit 1; }}"
+        cluster = self.finish(directory, script, max_retries=1)
+        self.assertIn("earlier run", self.say("allot", "job", "fetch", cluster))
+
+        script = "trap 'exit 0' TERM; touch partial; sleep 999 & wait"
+        limit = {"time_limit_seconds": 1}
+        cluster = self.finish(directory, script, output_on_success=True, log=f"{directory}/log", options=limit)
+        self.assertIn("1 of the job(s) failed", self.say("allot", "job", "fetch", cluster))
+        self.assertFalse((directory / "partial").exists())
+        self.assertIn("time limit", (directory / "log").read_text())
+        self.assertIn("time limit", self.say("condor_history", cluster, "-af", "ExitReason"))
+
+        cluster = self.finish(directory, "mkdir all; ln -s . all/link", transfer_output={"items": ["all"]})
+        self.assertIn("all/link was not returned", self.say("allot", "job", "wait", cluster))
+
+        self.upload("results", "/far/result", b"old")
+        reply = self.submit(directory, "cat", input="/far/result", options={"dependencies": f"afterany:{cluster}"})
+        self.assertIn("does not get the results", "".join(reply.notes))
+
+        cluster = self.submit(directory, "true", 2, hold=True).clusters[0].cluster
+        first = {"jobs": [{"cluster": cluster, "proc": 0}]}
+        self.queue.ReleaseJobs(self.batch.JobActionRequest(selection=first), timeout=TIMEOUT)
+        list(self.queue.WaitJobs(self.batch.WaitJobsRequest(selection=first), timeout=TIMEOUT))
+        self.assertIn(f"{cluster}.1 has not completed", self.say("condor_transfer_data", cluster))
+
+    def test_an_upload_is_kept_for_its_job_and_a_missing_one_is_named(self):
+        directory = self.new_directory()
+        self.upload("again", "/far/first", b"first")
+        finished = self.finish(directory, "cat", spool="again", input="/far/first")
+        self.upload("again", "/far/second", b"second")
+        self.queue.RemoveJobs(self.batch.JobActionRequest(selection={"clusters": [finished]}), timeout=TIMEOUT)
+        self.assertEqual(self.submit(directory, "cat", spool="again", input="/far/second", hold=True).notes, [])
+        cluster = self.finish(directory, "cat > copy", spool="again", input="/far/second")
+        self.say("allot", "job", "fetch", cluster)
+        self.assertEqual((directory / "copy").read_text(), "second")
+
+        reply = self.submit(directory, "cat", spool="again", input="/far/forgotten")
+        self.assertIn("/far/forgotten", "".join(reply.notes))
+        request = self.batch.ShowJobRequest(job={"cluster": reply.clusters[0].cluster, "proc": 0})
+        while (job := self.queue.ShowJob(request, timeout=TIMEOUT)).state != "held":
+            time.sleep(0.1)
+        self.assertIn("forgotten", job.reason)
+        self.assertIn("SpoolFiles", str(self.queue.WhyJob(request, timeout=TIMEOUT)))
+
+        def notes(indices, count):
+            fields = {"spool": "again", "input": "/far/in#pRoCiD#", "options": {"array_indices": indices}}
+            return "".join(self.submit(directory, "cat", count, hold=True, **fields).notes)
+
+        for index in [1, 2]:
+            self.upload("again", f"/far/in{index}", b"a" * CHUNK)
+        self.assertEqual(notes("1-2", 2), "")
+        self.assertIn("in3 is not in the spool", notes("1-3", 3))
+        first = {"path": "/far/in3", "mode": 0o600, "data": b"a" * CHUNK}
+        request = self.batch.SpoolFilesRequest(spool="again", pieces=[first, {**first, "data": b"rest"}])
+        self.assertRaisesRegex(grpc.RpcError, "no offset", self.queue.SpoolFiles, request, timeout=TIMEOUT)
+        self.queue.SpoolFiles(self.batch.SpoolFilesRequest(spool="again", pieces=[first]), timeout=TIMEOUT)
+        self.assertIn("in3 lacks its last chunk", notes("1-3", 3))
+
+        for name, n_notes in [("a", 0), ("b", 1)]:
+            self.upload("twice", f"/far/all/{name}", b"")
+            fields = {"spool": "twice", "hold": True, "transfer_input": {"items": ["/far/all"]}}
+            self.assertEqual(len(self.submit(directory, "true", **fields).notes), n_notes)
+
+        template = {"executable": "/bin/cat", "transfer_executable": False, "initial_dir": "/far", "spool": "again", "hold": True}
+        patterns = [{"input": "/far/\ufdd00\ufdd1", "output": "/far/\ufdd01\ufdd1"}]
+        for rows, expected in [(b"0 in1 a\n0 in2 b\n", ""), (b"0 in1 a\n0 in2 a\n", "/far/a"), (b"0 in1 a\n0 in4 b\n", "/far/in4")]:
+            cluster = {"owner": "ann", "batch_name": "", "template": template, "procs": [{"count": 2}]}
+            request = self.batch.SubmitJobsRequest(clusters=[{**cluster, "tables": [{"first": 0, "patterns": patterns, "rows": rows}]}])
+            said = "".join(self.queue.SubmitJobs(request, timeout=TIMEOUT).notes)
+            self.assertEqual(re.findall(r"/far/\w+", said), [expected] if expected else [])
+
+        request = self.batch.ListJobsRequest(selection={"clusters": [reply.clusters[0].cluster]}, whole=True)
+        (listed,) = self.queue.ListJobs(request, timeout=TIMEOUT).jobs
+        self.assertEqual(self.submit(directory, "cat", spool=listed.spec.spool, input="/far/in1").notes, [])
+
+    def test_an_input_returns_only_if_the_job_has_changed_it(self):
+        programs = [("cat in", set()), ("echo >> in", {"/far/in"})]
+        for mode, (script, expected) in itertools.product([0o644, 0o755, 0o700], programs):
+            spool = f"mode{mode}"
+            piece = {"path": "/far/in", "mode": mode, "data": b"input"}
+            self.queue.SpoolFiles(self.batch.SpoolFilesRequest(spool=spool, pieces=[piece]), timeout=TIMEOUT)
+            cluster = self.finish("/far", script, 40, spool=spool, transfer_input={"items": ["/far/in"]})
+            for proc in range(40):
+                request = self.batch.ShowJobRequest(job={"cluster": cluster, "proc": proc})
+                user = [("allot-user-bin", getpass.getuser().encode())]
+                pieces = self.queue.FetchOutput(request, timeout=TIMEOUT, metadata=user)
+                self.assertEqual({it.path for it in pieces if not it.folder}, expected, (oct(mode), script))
+
+
+if __name__ == "__main__":
+    unittest.main()
