@@ -30,7 +30,7 @@ fn run_cases(file: &str, selection: &[&str], n_tests: usize) {
 #[test]
 #[ignore = "needs grpcio"]
 fn the_proto_files_describe_every_method_and_generate_a_working_client() {
-    run_cases("test_protocols.py", &[], 14);
+    run_cases("test_protocols.py", &[], 16);
 }
 
 #[test]

@@ -501,6 +501,35 @@ class JobOptions(unittest.TestCase):
         for field in ["executable", "initial_dir"]:
             self.assertRaisesRegex(grpc.RpcError, "a job has no", self.edit, selection, {field: ""})
 
+    def test_jobs_that_lose_their_own_values_get_a_warning(self):
+        def environment(**variables):
+            return {"environment": {"items": [{"name": name, "value": it} for name, it in variables.items()]}}
+
+        template = {**environment(N="1", SEED="#pRoCiD#"), "executable": "/bin/true", "initial_dir": "/", "hold": True}
+        cluster = {"owner": "ann", "batch_name": "", "template": template, "procs": [{"count": 2}]}
+        reply = self.queue.SubmitJobs(self.batch.SubmitJobsRequest(clusters=[cluster]), timeout=TIMEOUT)
+        self.assertIn("set `numbered`", "".join(reply.notes))
+        for changes, expected in [
+            ({**environment(N="2", SEED="#pRoCiD#"), "numbered": True}, []),
+            (environment(N="2", SEED="0"), ["now have the same"]),
+            ({**environment(SEED="#pRoCiD#"), "numbered": True}, ["loses its variable N"]),
+        ]:
+            selection = {"clusters": [self.submit({**template, "numbered": True}, [{"count": 2}])]}
+            notes = self.queue.EditJobs(self.batch.EditJobsRequest(selection=selection, changes=changes), timeout=TIMEOUT).notes
+            for note, text in zip(notes, expected, strict=True):
+                self.assertIn(text, note)
+
+    def test_a_wait_counts_the_same_before_and_after_a_removal(self):
+        for limit in [None, 0, 1, 2]:
+            selection = {"clusters": [self.submit({"max_running": limit}, [{"count": 5}])]}
+            request = self.batch.WaitJobsRequest(selection=selection)
+            early = self.queue.WaitJobs(request, timeout=TIMEOUT)
+            self.assertEqual(next(early).total, 5)
+            self.queue.RemoveJobs(self.batch.JobActionRequest(selection=selection), timeout=TIMEOUT)
+            self.assertEqual(sum(not job.success for it in early for job in it.ended), 5)
+            (late,) = self.queue.WaitJobs(request, timeout=TIMEOUT)
+            self.assertEqual((late.total, late.failed_before), (5, 5), limit)
+
     def test_a_misspelt_policy_is_rejected(self):
         selection = {"clusters": [self.submit({}, [{"count": 1}])]}
         for name in ["OnExitHold", "PeriodicRemove", "LeaveJobInQueue", "DeferralTime", "TimeLimit"]:

@@ -111,6 +111,8 @@ class Warnings(SpooledJobs):
         self.queue.ReleaseJobs(self.batch.JobActionRequest(selection=first), timeout=TIMEOUT)
         list(self.queue.WaitJobs(self.batch.WaitJobsRequest(selection=first), timeout=TIMEOUT))
         self.assertIn(f"{cluster}.1 has not completed", self.say("condor_transfer_data", cluster))
+        self.queue.RemoveJobs(self.batch.JobActionRequest(selection={"clusters": [cluster]}), timeout=TIMEOUT)
+        self.assertIn("of 1 job(s)", self.say("allot", "job", "fetch", f"{cluster}.0"))
 
     def test_an_upload_is_kept_for_its_job_and_a_missing_one_is_named(self):
         directory = self.new_directory()

@@ -51,7 +51,14 @@ impl QueueCore {
                 proc: job.proc,
             };
             if self.jobs.get(&key).is_none() {
-                return Err(QueueRejection::NoJob(key.to_string()));
+                return Err(QueueRejection::NoJob(
+                    match self.unmaterialized(key.cluster).contains(&key.proc) {
+                        true => {
+                            format!("{key} (until it is materialized, select its whole cluster)")
+                        }
+                        false => key.to_string(),
+                    },
+                ));
             }
             keys.insert(key);
         }

@@ -54,6 +54,10 @@ struct FileNotes {
     saved: Option<String>,
     stays: Option<String>,
     shared: Option<String>,
+    dropped: Option<String>,
+    equal: Option<String>,
+    /// The previous job, with its program before and after the edit.
+    previous: Option<(JobKey, JobSpec, JobSpec)>,
     files: SharedOutputs,
     /// For each initial directory, the first job that has it, and its directory before the edit.
     directories: BTreeMap<String, (JobKey, String)>,
@@ -98,6 +102,39 @@ impl FileNotes {
                 )
             });
         }
+    }
+
+    /// Looks for values that a job loses because a list is replaced whole.
+    fn add_program(&mut self, key: JobKey, old: &JobSpec, new: &JobSpec) {
+        let names = |spec: &JobSpec| {
+            let variables = spec.environment.iter().flat_map(|list| &list.items);
+            BTreeSet::from_iter(variables.map(|it| it.name.clone()))
+        };
+        if self.dropped.is_none() && old.environment != new.environment {
+            self.dropped = names(old).difference(&names(new)).next().map(|name| {
+                format!(
+                    "job {key} loses its variable {name}; an edit replaces the whole environment"
+                )
+            });
+        }
+        let [old, new] = [old, new].map(|it| JobSpec {
+            arguments: it.arguments.clone(),
+            environment: it.environment.clone(),
+            input: it.input.clone(),
+            transfer_input: it.transfer_input.clone(),
+            ..JobSpec::default()
+        });
+        if let Some((other, its_old, its_new)) = &self.previous
+            && (*its_old != old && *its_new == new)
+        {
+            self.equal.get_or_insert_with(|| {
+                format!(
+                    "jobs {other} and {key} now have the same arguments, environment and input; to \
+                     keep them apart, use {PROC_PLACEHOLDER}, which stands for the job's number"
+                )
+            });
+        }
+        self.previous = Some((key, old, new));
     }
 
     /// Compares where a job writes with where the earlier ones do.
@@ -206,6 +243,8 @@ impl QueueCore {
                     && self.unmaterialized(key.cluster).contains(&key.proc);
             let new = is_edited.then(|| edited_job(cluster, key.proc, &old, changes));
             notes.add_destinations(key, &old, new.as_ref().unwrap_or(&old));
+            new.as_ref()
+                .inspect(|new| notes.add_program(key, &old, new));
             if let Some((job, new)) = self.jobs.get(&key).zip(new) {
                 notes.add(key, job, old, new);
             }
@@ -214,6 +253,8 @@ impl QueueCore {
             notes.saved,
             notes.own,
             notes.shared,
+            notes.equal,
+            notes.dropped,
             notes.stays,
             notes.running,
         ]

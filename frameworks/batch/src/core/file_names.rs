@@ -149,14 +149,23 @@ fn dependency_note(job: &mut JobSpec) -> Option<String> {
     })
 }
 
+/// The warning for a job that would get the placeholder instead of its number.
+fn placeholder_note(job: &mut JobSpec) -> Option<String> {
+    let placeholder = spec::PROC_PLACEHOLDER;
+    (spec::numbered_texts(job, true).any(|it| it.contains(placeholder)))
+        .then(|| format!("{placeholder} stays as it is; to get the job's number, set `numbered`"))
+}
+
 /// The first warning of each kind for the first [`JOBS_COMPARED`] jobs of a submission.
 pub(crate) fn submission_notes(clusters: &[ClusterSubmission]) -> Vec<String> {
-    let (jobs, mut stale) = (clusters.iter().flat_map(first_jobs), None);
+    let jobs = clusters.iter().flat_map(first_jobs);
+    let (mut stale, mut literal) = (None, None);
     let (mut own, mut custom, mut shared) = (None, None, SharedOutputs::default());
     // The jobs have no ids yet.
     for (proc, mut job) in (0..).zip(jobs.take(JOBS_COMPARED)) {
         own = own.or_else(|| job_note(&job));
         stale = stale.or_else(|| dependency_note(&mut job));
+        literal = literal.or_else(|| placeholder_note(&mut job));
         custom = custom.or_else(|| submitted_attribute_note(&job));
         shared.add(JobKey { cluster: 0, proc }, None, &job);
     }
@@ -171,5 +180,6 @@ pub(crate) fn submission_notes(clusters: &[ClusterSubmission]) -> Vec<String> {
         .chain(shared)
         .chain(custom)
         .chain(stale)
+        .chain(literal)
         .collect()
 }

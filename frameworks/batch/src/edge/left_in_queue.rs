@@ -86,8 +86,11 @@ impl QueueServer {
             let template = &job.cluster.template;
             let is_discarded = match is_spooled_automatically(template) {
                 true => (request.discard_output).unwrap_or_else(|| named.contains(&job.key)),
+                // A client of 0.3.0 removes a finished cluster after it has downloaded the output.
                 false => {
-                    request.discard_output.unwrap_or(true) || request.discard_spooled == Some(true)
+                    let is_cleanup = named.contains(&job.key) || ended.contains(&job.key.cluster);
+                    request.discard_output.unwrap_or(is_cleanup)
+                        || request.discard_spooled == Some(true)
                 }
             };
             template.spool.is_some()

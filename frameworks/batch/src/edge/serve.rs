@@ -532,7 +532,7 @@ impl Batch for QueueServer {
         let mut counts: WaitSelectionCounts = self.handle.inspect_then(find, register).await?;
         for cluster in std::mem::take(&mut counts.clusters) {
             let (ended, failed) = self
-                .read_history(move |reader| reader.ended(cluster))
+                .read_history(move |reader| reader.ended_or_dropped(cluster))
                 .await?;
             if ended == 0 {
                 return Err(Status::not_found(format!(

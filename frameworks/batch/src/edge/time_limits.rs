@@ -38,7 +38,7 @@ pub(super) fn requested(changes: &JobSpec) -> Option<String> {
 async fn send(agents: &Pool, framework: &FrameworkId, run: &LimitedRun) -> Option<String> {
     let seconds = run
         .remaining
-        .map(|it| u32::try_from(it.as_secs()).unwrap_or(u32::MAX));
+        .map(|it| u32::try_from(it.as_millis().div_ceil(1000)).unwrap_or(u32::MAX));
     let body = serde_json::json!({
         "framework_id": framework.as_str(),
         "task_id": run.task.as_str(),

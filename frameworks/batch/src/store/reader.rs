@@ -13,6 +13,7 @@ use super::{
 use crate::internal::core::job::{JobCluster, JobKey};
 use crate::internal::core::record::{StoredCluster, StoredEnd};
 use crate::internal::core::view;
+use crate::summary::JobReference;
 
 /// A job of the history, with its cluster.
 #[derive(Debug, Clone)]
@@ -124,6 +125,16 @@ impl HistoryReader {
             });
         }
         Ok((page, false))
+    }
+
+    /// As [`Self::ended`], for a cluster that has left the queue. Its jobs that were removed before
+    /// they were materialized have no history, and count as failed.
+    pub(crate) fn ended_or_dropped(&self, id: u32) -> Result<(u32, u32), QueueStoreError> {
+        let (n_ended, n_failed) = self.ended(id)?;
+        let found = self.resolve(JobReference { id, index: None })?;
+        let total = found.filter(|it| it.id == id).map(|it| it.cluster.total);
+        let n_dropped = total.unwrap_or_default().saturating_sub(n_ended);
+        Ok((n_ended + n_dropped, n_failed + n_dropped))
     }
 
     /// How many jobs of a cluster are in the history, and how many of them failed or were removed.
