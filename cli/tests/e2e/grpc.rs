@@ -43,5 +43,5 @@ fn no_file_of_a_spooled_job_is_lost_without_a_message() {
 #[test]
 #[ignore = "needs grpcio"]
 fn a_spooled_job_warns_of_files_that_are_missing_or_stale() {
-    run_cases("test_spool.py", &["Warnings"], 3);
+    run_cases("test_spool.py", &["Warnings"], 4);
 }

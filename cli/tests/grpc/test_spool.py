@@ -8,6 +8,7 @@ import subprocess
 import tempfile
 import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import grpc
@@ -111,7 +112,8 @@ class Warnings(SpooledJobs):
         self.queue.ReleaseJobs(self.batch.JobActionRequest(selection=first), timeout=TIMEOUT)
         list(self.queue.WaitJobs(self.batch.WaitJobsRequest(selection=first), timeout=TIMEOUT))
         self.assertIn(f"{cluster}.1 has not completed", self.say("condor_transfer_data", cluster))
-        self.queue.RemoveJobs(self.batch.JobActionRequest(selection={"clusters": [cluster]}), timeout=TIMEOUT)
+        for _ in range(2):
+            self.queue.RemoveJobs(self.batch.JobActionRequest(selection={"clusters": [cluster]}), timeout=TIMEOUT)
         self.assertIn("of 1 job(s)", self.say("allot", "job", "fetch", f"{cluster}.0"))
 
     def test_an_upload_is_kept_for_its_job_and_a_missing_one_is_named(self):
@@ -145,7 +147,12 @@ class Warnings(SpooledJobs):
         request = self.batch.SpoolFilesRequest(spool="again", pieces=[first, {**first, "data": b"rest"}])
         self.assertRaisesRegex(grpc.RpcError, "no offset", self.queue.SpoolFiles, request, timeout=TIMEOUT)
         self.queue.SpoolFiles(self.batch.SpoolFilesRequest(spool="again", pieces=[first]), timeout=TIMEOUT)
-        self.assertIn("in3 lacks its last chunk", notes("1-3", 3))
+        del request.pieces[0]
+        self.assertRaisesRegex(grpc.RpcError, "no offset", self.queue.SpoolFiles, request, timeout=TIMEOUT)
+        self.assertIn("/far/in3 lacks its last chunk", notes("1-3", 3))
+        whole = self.submit(directory, "cat", spool="again", hold=True, transfer_input={"items": ["/far"]})
+        self.assertIn("/far/in3 lacks its last chunk", "".join(whole.notes))
+        self.upload("again", "/far/in3", b"a" * CHUNK)
 
         for name, n_notes in [("a", 0), ("b", 1)]:
             self.upload("twice", f"/far/all/{name}", b"")
@@ -163,6 +170,17 @@ class Warnings(SpooledJobs):
         request = self.batch.ListJobsRequest(selection={"clusters": [reply.clusters[0].cluster]}, whole=True)
         (listed,) = self.queue.ListJobs(request, timeout=TIMEOUT).jobs
         self.assertEqual(self.submit(directory, "cat", spool=listed.spec.spool, input="/far/in1").notes, [])
+
+    def test_overlapping_fetches_bring_whole_files(self):
+        for _ in range(6):
+            directory = self.new_directory()
+            cluster = self.finish(directory, f"yes | head -c {3 * CHUNK} > big#pRoCiD#", 3)
+            with ThreadPoolExecutor() as pool:
+                fetches = [pool.submit(self.say, "allot", "job", "fetch", cluster) for _ in range(3)]
+            # A fetch fails if another has just removed the output.
+            self.assertIn(None, [it.exception() for it in fetches])
+            found = {it.name: it.stat().st_size for it in directory.iterdir()}
+            self.assertEqual(found, {f"big{proc}": 3 * CHUNK for proc in range(3)})
 
     def test_an_input_returns_only_if_the_job_has_changed_it(self):
         programs = [("cat in", set()), ("echo >> in", {"/far/in"})]

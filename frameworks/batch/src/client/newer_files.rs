@@ -101,7 +101,7 @@ impl NewerFiles {
             let _ = File::open(draft).and_then(|file| file.set_modified(time));
         }
         if is_contested && stays {
-            let beside = unused_name(target, &key.to_string());
+            let beside = reserve_name(target, &key.to_string())?;
             fs::rename(draft, &beside)?;
             self.note(format!(
                 "{name} stays, because it has changed since job {key} ended; the job's version is {}",
@@ -110,7 +110,7 @@ impl NewerFiles {
             return Ok(());
         }
         if is_contested && existing.is_some_and(|it| it.len() > 0) {
-            let aside = unused_name(target, &format!("before-{key}"));
+            let aside = reserve_name(target, &format!("before-{key}"))?;
             fs::rename(target, &aside)?;
             self.note(format!(
                 "job {key} replaces {name}, which you or another job wrote after its submission; \
@@ -141,13 +141,17 @@ impl NewerFiles {
     }
 }
 
-/// `PATH.~TAG~`, with as many more tildes as it takes to replace nothing.
-fn unused_name(path: &Path, tag: &str) -> PathBuf {
+/// Creates `PATH.~TAG~`, with as many more tildes as it takes to be a new file.
+fn reserve_name(path: &Path, tag: &str) -> io::Result<PathBuf> {
     let mut name = path.with_added_extension(format!("~{tag}~"));
-    while name.symlink_metadata().is_ok() {
-        name.as_mut_os_string().push("~");
+    loop {
+        match File::create_new(&name) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                name.as_mut_os_string().push("~");
+            }
+            created => return created.map(|_| name),
+        }
     }
-    name
 }
 
 fn has_same_contents(a: &Path, b: &Path) -> io::Result<bool> {

@@ -146,13 +146,51 @@ pub(crate) async fn fetch(
         Err(status) if status.code() == tonic::Code::PermissionDenied => return Ok(Some(status)),
         answer => answer.map_err(|s| batch.call_error(&s))?.into_inner(),
     };
+    let mut draft = None;
     while let Some(piece) = pieces.message().await.map_err(|s| batch.call_error(&s))? {
-        write_chunk(&piece, job, newer).with_context(|| format!("cannot write {}", piece.path))?;
+        write_chunk(&piece, job, &mut draft, newer)
+            .with_context(|| format!("cannot write {}", piece.path))?;
     }
     Ok(None)
 }
 
-fn write_chunk(piece: &FilePiece, job: FetchedJob, newer: &mut NewerFiles) -> io::Result<()> {
+/// The temporary file of a download.
+struct DraftFile {
+    path: PathBuf,
+    /// The directory's lock, which makes other downloads choose other names.
+    _lock: Option<File>,
+}
+
+impl DraftFile {
+    fn beside(target: &Path, job: FetchedJob) -> Self {
+        let directory = File::open(target.with_file_name(""));
+        let lock = directory.ok().filter(|it| it.try_lock().is_ok());
+        // A fixed name lets the next download replace what a killed one has left.
+        let name = match lock {
+            Some(_) => format!(".{}.part", job.key),
+            None => format!(".{}.{}.part", job.key, uuid::Uuid::new_v4().simple()),
+        };
+        Self {
+            path: target.with_file_name(name),
+            _lock: lock,
+        }
+    }
+}
+
+impl Drop for DraftFile {
+    fn drop(&mut self) {
+        // After the rename, this path no longer exists.
+        let _ = std::fs::remove_file(&self.path);
+    }
+}
+
+/// `pending` is the draft of the file whose last chunk has not arrived.
+fn write_chunk(
+    piece: &FilePiece,
+    job: FetchedJob,
+    pending: &mut Option<DraftFile>,
+    newer: &mut NewerFiles,
+) -> io::Result<()> {
     let path = Path::new(&piece.path);
     if piece.folder() {
         return std::fs::DirBuilder::new()
@@ -181,17 +219,20 @@ fn write_chunk(piece: &FilePiece, job: FetchedJob, newer: &mut NewerFiles) -> io
     if target.exists() && !target.is_file() {
         return std::fs::write(target, piece.data());
     }
-    let temporary = target.with_file_name(format!(".{}.part", job.key));
-    if file_chunks::write(piece, &temporary)? {
-        if let Some(archive) = ResultsArchive::at(path) {
-            let (file, root) = (
-                File::open(&temporary)?,
-                File::open(path.with_file_name(""))?,
-            );
-            std::fs::remove_file(temporary)?;
-            return archive.unpack(file, &root).map_err(io::Error::other);
-        }
-        newer.place(job, &temporary, &target)?;
+    let draft = pending
+        .take()
+        .unwrap_or_else(|| DraftFile::beside(&target, job));
+    if !file_chunks::write(piece, &draft.path)? {
+        *pending = Some(draft);
+        return Ok(());
     }
-    Ok(())
+    if let Some(archive) = ResultsArchive::at(path) {
+        let (file, root) = (
+            File::open(&draft.path)?,
+            File::open(path.with_file_name(""))?,
+        );
+        drop(draft);
+        return archive.unpack(file, &root).map_err(io::Error::other);
+    }
+    newer.place(job, &draft.path, &target)
 }

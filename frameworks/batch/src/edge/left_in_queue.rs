@@ -1,7 +1,7 @@
 //! Completed jobs that are left in the queue (`leave_in_queue`, and spooled jobs with their output)
 //! until a user removes them or their expression becomes false.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
@@ -81,14 +81,32 @@ impl QueueServer {
             })
             .await?;
         selection.clusters.retain(|id| !ended.contains(id));
+        // A client of 0.3.0 removes a finished cluster after it has downloaded the output. If jobs of
+        // it were removed, this may be the repetition of that removal.
+        let mut cleaned = BTreeMap::new();
+        if request.discard_output.is_none() {
+            let spooled = left.iter().filter(|it| it.cluster.template.spool.is_some());
+            cleaned.extend(spooled.map(|it| (it.key.cluster, it.cluster.total)));
+            cleaned.retain(|id, _| ended.contains(id));
+        }
+        let cleaned = self.read_history(move |reader| {
+            let mut whole = BTreeSet::new();
+            for (id, total) in cleaned {
+                let ends = reader.ends_of(id, None)?;
+                if ends.iter().filter(|(_, end)| !end.removed).count() == total as usize {
+                    whole.insert(id);
+                }
+            }
+            Ok(whole)
+        });
+        let cleaned = cleaned.await?;
         // With files that the queue sees, a removal would leave the results of finished jobs too.
         let stays = |job: &mut HistoryJob| {
             let template = &job.cluster.template;
             let is_discarded = match is_spooled_automatically(template) {
                 true => (request.discard_output).unwrap_or_else(|| named.contains(&job.key)),
-                // A client of 0.3.0 removes a finished cluster after it has downloaded the output.
                 false => {
-                    let is_cleanup = named.contains(&job.key) || ended.contains(&job.key.cluster);
+                    let is_cleanup = named.contains(&job.key) || cleaned.contains(&job.key.cluster);
                     request.discard_output.unwrap_or(is_cleanup)
                         || request.discard_spooled == Some(true)
                 }

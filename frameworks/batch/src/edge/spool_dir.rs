@@ -128,19 +128,21 @@ pub(super) fn store_inputs(
         spool_dir: format!("{root}/{directory}"),
     }
     .inputs();
-    let mut pairs = request.pieces.iter().zip(request.pieces.iter().skip(1));
-    if let Some((_, piece)) =
-        pairs.find(|(a, b)| a.path == b.path && b.offset.is_none() && a.data() != b.data())
-    {
-        return Err(Status::invalid_argument(format!(
-            "a later chunk of {} has no offset, so it would replace the first; set `offset`",
-            piece.path
-        )));
-    }
     for piece in &request.pieces {
         let path = rebase_path(&inputs, &piece.path);
         let path = Path::new(&path);
         let is_rows = directory.starts_with(ROWS_SPOOL) && piece.path == ROWS_FILE;
+        if piece.offset.is_none()
+            && path
+                .metadata()
+                .is_ok_and(|it| file_chunks::is_incomplete(&it))
+            && stored_chunk(piece, path).is_some_and(|it| it.is_ok_and(|it| it != piece.data()))
+        {
+            return Err(Status::invalid_argument(format!(
+                "a chunk of the incomplete {} has no offset; set it, or to 0 to start the file again",
+                piece.path
+            )));
+        }
         if is_used && let Some(stored) = stored_chunk(piece, path) {
             if stored.is_ok_and(|it| it == piece.data()) {
                 continue;
@@ -185,16 +187,19 @@ pub(super) fn input_note(
     let was_submitted = space.submitted().contains(name);
     let is_reused = was_submitted && space.uploads().contains_key(name);
     let stored = JobFileAccess::of_cluster(root, cluster.cluster(), &cluster.template).inputs();
+    if let Some(path) = first_incomplete(stored.clone().into()) {
+        return Some(format!(
+            "the upload of /{} lacks its last chunk, so a job may read only a part; end each file \
+             with a chunk of less than 1 MiB, even an empty one",
+            path.strip_prefix(&stored).unwrap_or(&path).display()
+        ));
+    }
     let mut paths = BTreeSet::new();
     for mut job in first_jobs(cluster) {
         paths.extend(spool::inputs(&mut job).map(std::mem::take));
     }
     paths.retain(|path| placeholder_at(path).is_none());
     paths.into_iter().find_map(|path| match fs::metadata(rebase_path(&stored, &path)) {
-        Ok(metadata) if file_chunks::is_incomplete(&metadata) => Some(format!(
-            "the upload of {path} lacks its last chunk, so its job may read only a part; end each \
-             file with a chunk of less than 1 MiB, even an empty one"
-        )),
         Ok(metadata) if metadata.is_dir() && is_reused => Some(format!(
             "the spool was used before, so all its jobs get both the earlier and the new uploads in \
              {path}; use a new spool name for each submission"
@@ -204,6 +209,20 @@ pub(super) fn input_note(
             "the input {path} is not in the spool, so its job will be held; upload it with SpoolFiles"
         )),
     })
+}
+
+fn first_incomplete(root: PathBuf) -> Option<PathBuf> {
+    let mut pending = vec![root];
+    while let Some(directory) = pending.pop() {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            match entry.metadata() {
+                Ok(metadata) if metadata.is_dir() => pending.push(entry.path()),
+                Ok(metadata) if file_chunks::is_incomplete(&metadata) => return Some(entry.path()),
+                Ok(_) | Err(_) => {}
+            }
+        }
+    }
+    None
 }
 
 /// The whole chunk that `piece` would replace in the file at `path`, if there is one.
