@@ -509,6 +509,9 @@ class JobOptions(unittest.TestCase):
         cluster = {"owner": "ann", "batch_name": "", "template": template, "procs": [{"count": 2}]}
         reply = self.queue.SubmitJobs(self.batch.SubmitJobsRequest(clusters=[cluster]), timeout=TIMEOUT)
         self.assertIn("set `numbered`", "".join(reply.notes))
+        cluster["procs"] = [{"count": 1, "changes": environment(SEED="1")}]
+        reply = self.queue.SubmitJobs(self.batch.SubmitJobsRequest(clusters=[cluster]), timeout=TIMEOUT)
+        self.assertIn("lacks the template's variable N", "".join(reply.notes))
         for changes, expected in [
             ({**environment(N="2", SEED="#pRoCiD#"), "numbered": True}, []),
             (environment(N="2", SEED="0"), ["now have the same"]),

@@ -100,6 +100,10 @@ class Warnings(SpooledJobs):
         self.assertIn("time limit", (directory / "log").read_text())
         self.assertIn("time limit", self.say("condor_history", cluster, "-af", "ExitReason"))
 
+        clusters = [self.finish(directory, script) for script in ["echo good > last", ": > last; exit 1"]]
+        self.say("allot", "job", "fetch", *clusters)
+        self.assertEqual({it.read_text() for it in directory.glob("last*")}, {"good\n", ""})
+
         cluster = self.finish(directory, "mkdir all; ln -s . all/link", transfer_output={"items": ["all"]})
         self.assertIn("all/link was not returned", self.say("allot", "job", "wait", cluster))
 
@@ -112,6 +116,8 @@ class Warnings(SpooledJobs):
         self.queue.ReleaseJobs(self.batch.JobActionRequest(selection=first), timeout=TIMEOUT)
         list(self.queue.WaitJobs(self.batch.WaitJobsRequest(selection=first), timeout=TIMEOUT))
         self.assertIn(f"{cluster}.1 has not completed", self.say("condor_transfer_data", cluster))
+        both = {"jobs": [{"cluster": cluster, "proc": proc} for proc in range(2)]}
+        self.queue.RemoveJobs(self.batch.JobActionRequest(selection=both), timeout=TIMEOUT)
         for _ in range(2):
             self.queue.RemoveJobs(self.batch.JobActionRequest(selection={"clusters": [cluster]}), timeout=TIMEOUT)
         self.assertIn("of 1 job(s)", self.say("allot", "job", "fetch", f"{cluster}.0"))

@@ -21,6 +21,7 @@ pub(crate) struct FetchedJob {
     pub(super) key: JobKey,
     submitted: Option<SystemTime>,
     ended: Option<SystemTime>,
+    has_failed: bool,
 }
 
 impl From<&JobView> for FetchedJob {
@@ -31,6 +32,7 @@ impl From<&JobView> for FetchedJob {
             key: JobKey { cluster, proc },
             submitted: time(job.submitted_at),
             ended: job.ended_at.and_then(time),
+            has_failed: !job.success(),
         }
     }
 }
@@ -78,7 +80,7 @@ impl NewerFiles {
 
     /// Moves the complete file `draft`, which `job` has written for `target`, into place. As on a
     /// shared file system, the later version has the name. The other one is kept beside it, unless it
-    /// is older than the submission.
+    /// is older than the submission of a job that has succeeded.
     pub(super) fn place(&mut self, job: FetchedJob, draft: &Path, target: &Path) -> io::Result<()> {
         let (key, name) = (job.key, target.display());
         let existing = target.metadata().ok();
@@ -87,7 +89,7 @@ impl NewerFiles {
         let stays = age == Some(FileAge::AfterEnd)
             && self.margin.is_some()
             && !self.written.contains(target);
-        let is_contested = age.is_some_and(|it| it != FileAge::BeforeSubmission)
+        let is_contested = age.is_some_and(|it| it != FileAge::BeforeSubmission || job.has_failed)
             && !has_same_contents(draft, target).unwrap_or(false);
         // The next download compares this time with its own job's.
         let time = if stays && !is_contested {
@@ -112,9 +114,12 @@ impl NewerFiles {
         if is_contested && existing.is_some_and(|it| it.len() > 0) {
             let aside = reserve_name(target, &format!("before-{key}"))?;
             fs::rename(target, &aside)?;
+            let why = match job.has_failed {
+                true => "although it has failed",
+                false => "which you or another job wrote after its submission",
+            };
             self.note(format!(
-                "job {key} replaces {name}, which you or another job wrote after its submission; \
-                 that version is now {}",
+                "job {key} replaces {name}, {why}; the earlier version is now {}",
                 aside.display()
             ));
         }

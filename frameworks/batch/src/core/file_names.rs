@@ -156,6 +156,22 @@ fn placeholder_note(job: &mut JobSpec) -> Option<String> {
         .then(|| format!("{placeholder} stays as it is; to get the job's number, set `numbered`"))
 }
 
+/// The warning for a job whose own environment lacks a variable of its template's.
+pub(crate) fn environment_note(cluster: &ClusterSubmission) -> Option<String> {
+    let shared = &cluster.template.environment.as_ref()?.items;
+    let ranges = cluster.procs.iter().take(JOBS_COMPARED);
+    let mut own = ranges.filter_map(|it| it.changes.as_ref()?.environment.as_ref());
+    own.find_map(|own| {
+        let names = BTreeSet::from_iter(own.items.iter().map(|it| &it.name));
+        let lost = shared.iter().find(|it| !names.contains(&it.name))?;
+        Some(format!(
+            "a job lacks the template's variable {}, because its own environment replaces the \
+             whole list",
+            lost.name
+        ))
+    })
+}
+
 /// The first warning of each kind for the first [`JOBS_COMPARED`] jobs of a submission.
 pub(crate) fn submission_notes(clusters: &[ClusterSubmission]) -> Vec<String> {
     let jobs = clusters.iter().flat_map(first_jobs);

@@ -70,8 +70,10 @@ impl QueueServer {
             return Ok(Default::default());
         }
         let keys: BTreeSet<JobKey> = left.iter().map(|history_job| history_job.key).collect();
-        let named = BTreeSet::from_iter(selection.jobs.iter().map(JobKey::from));
+        let mut named = BTreeSet::from_iter(selection.jobs.iter().map(JobKey::from));
         selection.jobs.retain(|id| !keys.contains(&id.into()));
+        // The caller cancels jobs, and may not know that some have just finished.
+        named.retain(|_| selection.jobs.is_empty());
         let ended = self
             .inspect(move |core| {
                 let clusters = keys.iter().map(|key| key.cluster);

@@ -23,7 +23,7 @@ use super::transfer::SandboxAccess;
 use super::waiters::{WaitSelectionCounts, Waiters};
 use super::{QueueRequest, output_paths, spool_dir, submit_machines, time_limits};
 use crate::edge::spool::InputFileServer;
-use crate::internal::core::file_names::submission_notes;
+use crate::internal::core::file_names::{environment_note, submission_notes};
 use crate::internal::core::job::JobKey;
 use crate::internal::core::outside_machine::is_spooled_automatically;
 use crate::internal::core::remote_files::FileLocation;
@@ -244,6 +244,9 @@ impl QueueServer {
         origin: Option<SubmitMachine>,
         request: allot::SubmitJobsRequest,
     ) -> Result<Response<allot::SubmitJobsResponse>, Status> {
+        // The commands describe their machine, and send each job's environment as it is meant.
+        let mut written_by_hand = request.clusters.iter().filter(|_| origin.is_none());
+        let dropped = written_by_hand.find_map(environment_note);
         let prepared = self.prepare_submission(caller, origin, request);
         let (mut request, locations) = prepared.await?;
         let _pinned = self.pin_snapshots(&request.clusters).await?;
@@ -256,6 +259,7 @@ impl QueueServer {
         let remote = remote.and_then(|location| location.machine.clone().map(Arc::new));
         let is_spooled = (request.clusters.iter()).any(|it| is_spooled_automatically(&it.template));
         let mut notes = submission_notes(&request.clusters);
+        notes.extend(dropped);
         // Only a caller that chose its spool can have forgotten an upload.
         if !is_spooled && !spools.is_empty() {
             let (space, root) = (Arc::clone(&self.space), self.spool_dir.clone());
