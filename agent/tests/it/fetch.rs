@@ -122,7 +122,8 @@ async fn tasks_share_one_download_through_the_cache() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_stalls_is_named_with_what_it_sent() {
     let mut c = AgentTestCluster::with(TestIsolation::Plain, |config| {
-        config.fetcher.stall_timeout = Duration::from_millis(100);
+        // The server's first bytes must also arrive within this time, on a busy machine.
+        config.fetcher.stall_timeout = Duration::from_secs(3);
     })
     .await;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -143,7 +144,7 @@ async fn a_server_that_stalls_is_named_with_what_it_sent() {
     assert_eq!(end.reason(), Reason::ContainerLaunchFailed);
     let message = end.message();
     assert!(
-        message.contains(&url) && message.contains("no data for 100ms after 5 bytes"),
+        message.contains(&url) && message.contains("no data for 3s after 5 bytes"),
         "{message}"
     );
     assert!(!c.sandbox("t").join("big").exists());

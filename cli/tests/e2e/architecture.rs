@@ -342,7 +342,6 @@ fn only_one_module_replaces_files() {
         "agent/containerizer/src/supervisor/volume_owner.rs: copy_record",
         "agent/ingress/src/access_log.rs: write",
         "framework-sdk/src/runtime/replication/writer.rs: make_durable",
-        "frameworks/batch/src/client/spool.rs: write_chunk",
         "frameworks/batch/src/edge/output_files.rs: commit",
         "frameworks/functions/src/map/download.rs: begin",
     ];

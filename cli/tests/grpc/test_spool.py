@@ -47,13 +47,18 @@ class SpooledJobs(unittest.TestCase):
 class Ledger(SpooledJobs):
     """The oracle is a ledger of what was written: each text is on the disk, or a message names its file."""
 
-    def test_fetch(self):
-        self.check(["allot", "job", "fetch"])
+    fetch = ("allot", "job", "fetch")
 
-    def test_transfer_data(self):
-        self.check(["condor_transfer_data"])
+    def test_no_edit(self):
+        self.check(None)
 
-    def check(self, fetch):
+    def test_early_edit(self):
+        self.check("before the end")
+
+    def test_late_edit(self):
+        self.check("after the end")
+
+    def check(self, edit):
         # Each step is a script, the texts that must arrive, and a name that a message must have.
         steps = [
             ("echo own#pRoCiD# > own#pRoCiD#", {"own0", "own1"}, ""),
@@ -61,10 +66,9 @@ class Ledger(SpooledJobs):
             ("mkdir deep; echo deep > deep/file", set(), "deep"),
             ("echo printed; echo file > out#pRoCiD#", {"file"}, "replaced its stdout"),
         ]
-        edits = [None, "before the end", "after the end"]
         orders = [[""], [".0", ".1"], [".1", ".0"]]
-        for chosen, edit, order in itertools.product(itertools.combinations(steps, 2), edits, orders):
-            with self.subTest(steps=chosen, edit=edit, order=order):
+        for chosen, order in itertools.product(itertools.combinations(steps, 2), orders):
+            with self.subTest(steps=chosen, order=order):
                 directory = self.new_directory()
                 script = "; ".join(script for script, _, _ in chosen)
                 cluster = self.submit(directory, script, 2, output=f"{directory}/out#pRoCiD#", hold=True).clusters[0].cluster
@@ -77,11 +81,15 @@ class Ledger(SpooledJobs):
                 if edit == "after the end":
                     time.sleep(0.05)
                     (directory / "own1").write_text("mine")
-                said = "".join(self.say(*fetch, f"{cluster}{proc}") for proc in order)
+                said = "".join(self.say(*self.fetch, f"{cluster}{proc}") for proc in order)
                 found = {it.read_text().strip() for it in directory.iterdir()} - {""}
                 self.assertEqual(found, set().union(*(texts for _, texts, _ in chosen), ["mine"] if edit else []))
                 for _, _, name in chosen:
                     self.assertIn(name, said)
+
+
+class CondorLedger(Ledger):
+    fetch = ("condor_transfer_data",)
 
 
 class Warnings(SpooledJobs):

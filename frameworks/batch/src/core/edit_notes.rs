@@ -252,8 +252,7 @@ impl QueueCore {
         [
             notes.saved,
             notes.own,
-            notes.shared,
-            notes.equal,
+            notes.shared.or(notes.equal),
             notes.dropped,
             notes.stays,
             notes.running,
