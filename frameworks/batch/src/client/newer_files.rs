@@ -7,6 +7,7 @@ use std::io::{self, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use allotment_files::internal::Draft;
 use allotment_framework_sdk::runtime;
 use allotment_proto::internal::allot::JobView;
 
@@ -37,22 +38,44 @@ impl From<&JobView> for FetchedJob {
     }
 }
 
-/// When a file was last written, compared with the job that has another version of it.
+/// The file that already has the name of a download.
+#[derive(Debug, Clone, Copy)]
+struct ExistingFile {
+    modified: SystemTime,
+    is_empty: bool,
+    /// It keeps its name if it has changed more than this after the job ended.
+    margin: Option<Duration>,
+}
+
+/// What happens to a download and to the file that has its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum FileAge {
-    BeforeSubmission,
-    BeforeEnd,
-    AfterEnd,
+enum Placement {
+    Replace,
+    /// The existing file is newer and equal, so the download takes its name and its time.
+    KeepTime(SystemTime),
+    /// The existing file is newer, so the download gets another name.
+    Beside,
+    /// The existing file gets another name first.
+    SetAside,
 }
 
 impl FetchedJob {
-    fn age_of(self, modified: SystemTime, margin: Duration) -> FileAge {
-        if self.ended.is_some_and(|at| modified > at + margin) {
-            FileAge::AfterEnd
-        } else if self.submitted.is_some_and(|at| modified > at) {
-            FileAge::BeforeEnd
-        } else {
-            FileAge::BeforeSubmission
+    /// As on a shared file system, the later version has the name. The other one is kept beside it,
+    /// unless it is older than the submission of a job that has succeeded. `is_equal` compares the
+    /// contents, and is called only if they matter.
+    fn placement(self, existing: ExistingFile, is_equal: impl FnOnce() -> bool) -> Placement {
+        let modified = existing.modified;
+        let is_after_end = |margin| self.ended.is_some_and(|at| modified > at + margin);
+        if existing.margin.is_some_and(is_after_end) {
+            return match is_equal() {
+                true => Placement::KeepTime(modified),
+                false => Placement::Beside,
+            };
+        }
+        let is_contested = self.has_failed || self.submitted.is_some_and(|at| modified > at);
+        match is_contested && !existing.is_empty && !is_equal() {
+            true => Placement::SetAside,
+            false => Placement::Replace,
         }
     }
 }
@@ -78,55 +101,58 @@ impl NewerFiles {
         }
     }
 
-    /// Moves the complete file `draft`, which `job` has written for `target`, into place. As on a
-    /// shared file system, the later version has the name. The other one is kept beside it, unless it
-    /// is older than the submission of a job that has succeeded.
-    pub(super) fn place(&mut self, job: FetchedJob, draft: &Path, target: &Path) -> io::Result<()> {
+    /// Commits the complete `draft`, which `job` has written for `target`.
+    pub(super) fn place(
+        &mut self,
+        job: FetchedJob,
+        mut draft: Draft,
+        target: &Path,
+    ) -> io::Result<()> {
         let (key, name) = (job.key, target.display());
-        let existing = target.metadata().ok();
-        let modified = existing.as_ref().and_then(|it| it.modified().ok());
-        let age = modified.map(|at| job.age_of(at, self.margin.unwrap_or_default()));
-        let stays = age == Some(FileAge::AfterEnd)
-            && self.margin.is_some()
-            && !self.written.contains(target);
-        let is_contested = age.is_some_and(|it| it != FileAge::BeforeSubmission || job.has_failed)
-            && !has_same_contents(draft, target).unwrap_or(false);
+        let existing = target.metadata().ok().and_then(|metadata| {
+            Some(ExistingFile {
+                modified: metadata.modified().ok()?,
+                is_empty: metadata.len() == 0,
+                margin: self.margin.filter(|_| !self.written.contains(target)),
+            })
+        });
+        let is_equal = || has_same_contents(draft.path(), target).unwrap_or(false);
+        let placement = existing.map_or(Placement::Replace, |it| job.placement(it, is_equal));
         // The next download compares this time with its own job's.
-        let time = if stays && !is_contested {
-            modified
-        } else {
-            job.ended
-        };
+        let mut time = job.ended;
+        match placement {
+            Placement::Replace => {}
+            Placement::KeepTime(modified) => time = Some(modified),
+            Placement::Beside => {
+                let beside = reserve_name(target, &key.to_string())?;
+                draft.set_destination(&beside);
+                self.note(format!(
+                    "{name} stays, because it has changed since job {key} ended; the job's version is {}",
+                    beside.display()
+                ));
+            }
+            Placement::SetAside => {
+                let aside = reserve_name(target, &format!("before-{key}"))?;
+                fs::rename(target, &aside)?;
+                let why = match job.has_failed {
+                    true => "although it has failed",
+                    false => "which you or another job wrote after its submission",
+                };
+                self.note(format!(
+                    "job {key} replaces {name}, {why}; the earlier version is now {}",
+                    aside.display()
+                ));
+            }
+        }
+        if matches!(placement, Placement::Replace | Placement::SetAside) {
+            self.written.insert(target.to_owned());
+        }
         let now = UNIX_EPOCH + Duration::from_nanos(runtime::now().as_nanos());
         if let Some(time) = time.filter(|it| *it < now) {
             // Not every network file system can set it.
-            let _ = File::open(draft).and_then(|file| file.set_modified(time));
+            let _ = draft.file().set_modified(time);
         }
-        if is_contested && stays {
-            let beside = reserve_name(target, &key.to_string())?;
-            fs::rename(draft, &beside)?;
-            self.note(format!(
-                "{name} stays, because it has changed since job {key} ended; the job's version is {}",
-                beside.display()
-            ));
-            return Ok(());
-        }
-        if is_contested && existing.is_some_and(|it| it.len() > 0) {
-            let aside = reserve_name(target, &format!("before-{key}"))?;
-            fs::rename(target, &aside)?;
-            let why = match job.has_failed {
-                true => "although it has failed",
-                false => "which you or another job wrote after its submission",
-            };
-            self.note(format!(
-                "job {key} replaces {name}, {why}; the earlier version is now {}",
-                aside.display()
-            ));
-        }
-        if !stays {
-            self.written.insert(target.to_owned());
-        }
-        fs::rename(draft, target)
+        draft.commit().map(drop)
     }
 
     fn note(&mut self, note: String) {
@@ -163,4 +189,50 @@ fn has_same_contents(a: &Path, b: &Path) -> io::Result<bool> {
     let (a, b) = (File::open(a)?, File::open(b)?);
     let bytes = |file| BufReader::new(file).bytes().map(Result::ok);
     Ok(a.metadata()?.len() == b.metadata()?.len() && bytes(a).eq(bytes(b)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> SystemTime {
+        UNIX_EPOCH + Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn only_an_equal_or_empty_file_or_one_from_before_a_successful_job_is_replaced() {
+        use Placement::{Beside, KeepTime, Replace, SetAside};
+        // The job was submitted at 10, and ended at 20.
+        let cases = [
+            (5, Some(2), "", Replace),
+            (5, Some(2), "failed", SetAside),
+            (5, Some(2), "failed equal", Replace),
+            (15, Some(2), "", SetAside),
+            (15, Some(2), "equal", Replace),
+            (15, Some(2), "empty", Replace),
+            (22, Some(2), "", SetAside),
+            (23, Some(2), "", Beside),
+            (23, Some(2), "empty", Beside),
+            (23, Some(2), "equal", KeepTime(at(23))),
+            (23, None, "", SetAside),
+        ];
+        for (modified, margin, facts, expected) in cases {
+            let job = FetchedJob {
+                key: JobKey {
+                    cluster: 1,
+                    proc: 0,
+                },
+                submitted: Some(at(10)),
+                ended: Some(at(20)),
+                has_failed: facts.contains("failed"),
+            };
+            let existing = ExistingFile {
+                modified: at(modified),
+                is_empty: facts.contains("empty"),
+                margin: margin.map(Duration::from_secs),
+            };
+            let placement = job.placement(existing, || facts.contains("equal"));
+            assert_eq!(placement, expected, "{existing:?} {facts}");
+        }
+    }
 }

@@ -6,6 +6,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use allotment_files::internal::{Draft, FileMode};
 use allotment_proto::internal::allot::{
     ClusterSubmission, FilePiece, ShowJobRequest, SpoolFilesRequest,
 };
@@ -154,41 +155,11 @@ pub(crate) async fn fetch(
     Ok(None)
 }
 
-/// The temporary file of a download.
-struct DraftFile {
-    path: PathBuf,
-    /// The directory's lock, which makes other downloads choose other names.
-    _lock: Option<File>,
-}
-
-impl DraftFile {
-    fn beside(target: &Path, job: FetchedJob) -> Self {
-        let directory = File::open(target.with_file_name(""));
-        let lock = directory.ok().filter(|it| it.try_lock().is_ok());
-        // A fixed name lets the next download replace what a killed one has left.
-        let name = match lock {
-            Some(_) => format!(".{}.part", job.key),
-            None => format!(".{}.{}.part", job.key, uuid::Uuid::new_v4().simple()),
-        };
-        Self {
-            path: target.with_file_name(name),
-            _lock: lock,
-        }
-    }
-}
-
-impl Drop for DraftFile {
-    fn drop(&mut self) {
-        // After the rename, this path no longer exists.
-        let _ = std::fs::remove_file(&self.path);
-    }
-}
-
 /// `pending` is the draft of the file whose last chunk has not arrived.
 fn write_chunk(
     piece: &FilePiece,
     job: FetchedJob,
-    pending: &mut Option<DraftFile>,
+    pending: &mut Option<Draft>,
     newer: &mut NewerFiles,
 ) -> io::Result<()> {
     let path = Path::new(&piece.path);
@@ -219,20 +190,21 @@ fn write_chunk(
     if target.exists() && !target.is_file() {
         return std::fs::write(target, piece.data());
     }
-    let draft = pending
-        .take()
-        .unwrap_or_else(|| DraftFile::beside(&target, job));
-    if !file_chunks::write(piece, &draft.path)? {
+    let draft = match pending.take().filter(|_| piece.offset() > 0) {
+        Some(draft) => draft,
+        None => Draft::create(&target, FileMode::Private)?,
+    };
+    if !file_chunks::write_into(piece, draft.file())? {
         *pending = Some(draft);
         return Ok(());
     }
     if let Some(archive) = ResultsArchive::at(path) {
         let (file, root) = (
-            File::open(&draft.path)?,
+            File::open(draft.path())?,
             File::open(path.with_file_name(""))?,
         );
         drop(draft);
         return archive.unpack(file, &root).map_err(io::Error::other);
     }
-    newer.place(job, &draft.path, &target)
+    newer.place(job, draft, &target)
 }
