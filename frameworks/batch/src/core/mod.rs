@@ -36,7 +36,8 @@
 //! - `jobs`: all unfinished jobs; `offer_remainder`: the remaining resources of an offer.
 //! - `gang`: collecting offers for a parallel job; `racks`: where its nodes go; `layouts`: their
 //!   sizes; `nodes`: their lifecycle.
-//! - `file_names`: warnings of files that would replace each other.
+//! - `file_names`: warnings of files that would replace each other; `removal`: whether a finished
+//!   job keeps its output.
 //! - [`output_transfer`]: which output is transferred; [`plugins`]: URLs; [`checkpoints`];
 //!   [`spool`]: files in the queue's own directory, and the permissions used for other files.
 //! - [`submit_machine`]: the machine with a cluster's files; [`remote_files`]: jobs that wait for it;
@@ -100,6 +101,7 @@ mod projects;
 mod racks;
 pub mod record;
 pub mod remote_files;
+pub(crate) mod removal;
 pub(crate) mod rerun;
 pub mod schedules;
 pub mod sharing;

@@ -18,6 +18,7 @@ use super::serve::{QueueServer, blocking};
 use super::{QueueRequest, spool_dir};
 use crate::internal::core::job::JobKey;
 use crate::internal::core::outside_machine::is_spooled_automatically;
+use crate::internal::core::removal::{SelectedAs, keeps_output};
 use crate::internal::core::spool::JobFileAccess;
 use crate::internal::core::{QueueCore, job_ad};
 use crate::internal::job_options::policy_text;
@@ -72,7 +73,6 @@ impl QueueServer {
         let keys: BTreeSet<JobKey> = left.iter().map(|history_job| history_job.key).collect();
         let mut named = BTreeSet::from_iter(selection.jobs.iter().map(JobKey::from));
         selection.jobs.retain(|id| !keys.contains(&id.into()));
-        // The caller cancels jobs, and may not know that some have just finished.
         named.retain(|_| selection.jobs.is_empty());
         let ended = self
             .inspect(move |core| {
@@ -83,8 +83,7 @@ impl QueueServer {
             })
             .await?;
         selection.clusters.retain(|id| !ended.contains(id));
-        // A client of 0.3.0 removes a finished cluster after it has downloaded the output. If jobs of
-        // it were removed, this may be the repetition of that removal.
+        // If jobs of a cluster were removed, this request may be the repetition of that removal.
         let mut cleaned = BTreeMap::new();
         if request.discard_output.is_none() {
             let spooled = left.iter().filter(|it| it.cluster.template.spool.is_some());
@@ -102,20 +101,15 @@ impl QueueServer {
             Ok(whole)
         });
         let cleaned = cleaned.await?;
-        // With files that the queue sees, a removal would leave the results of finished jobs too.
         let stays = |job: &mut HistoryJob| {
-            let template = &job.cluster.template;
-            let is_discarded = match is_spooled_automatically(template) {
-                true => (request.discard_output).unwrap_or_else(|| named.contains(&job.key)),
-                false => {
-                    let is_cleanup = named.contains(&job.key) || cleaned.contains(&job.key.cluster);
-                    request.discard_output.unwrap_or(is_cleanup)
-                        || request.discard_spooled == Some(true)
-                }
+            let selected = if named.contains(&job.key) {
+                SelectedAs::Named
+            } else if cleaned.contains(&job.key.cluster) {
+                SelectedAs::FinishedCluster
+            } else {
+                SelectedAs::Cancelled
             };
-            template.spool.is_some()
-                && policy_text(template, "LeaveJobInQueue").is_none()
-                && !is_discarded
+            keeps_output(&job.cluster.template, request, selected)
         };
         let mut notes = Vec::new();
         if let n @ 1.. = left.extract_if(.., stays).count() {

@@ -4,7 +4,7 @@
 //! - `routes`: the endpoints and their permissions; [`serve`](mod@serve): the gRPC methods.
 //! - `explain`: `/v1/why`. `schedules`: `/v1/schedules`. `summaries`: long lists of jobs.
 //! - `command_jobs`: `/v1/jobs`. `slurm_jobs`: steps and requeues. `mail`: runs `sendmail`.
-//! - `dependencies`: checks the jobs that a submission waits for.
+//! - `submission`: uploads and submissions; `dependencies`: checks the jobs that they wait for.
 //! - [`http`]: the HTTP endpoints; [`output_paths`]: checks of the paths that jobs will write.
 //! - [`transfer`]: fetches the output of ended runs from agents; [`output_files`]: writes it to
 //!   local files.
@@ -46,6 +46,7 @@ mod slurm_jobs;
 pub(crate) mod spool;
 pub(crate) mod spool_dir;
 mod spool_space;
+mod submission;
 mod submit_files;
 mod submit_machines;
 mod summaries;

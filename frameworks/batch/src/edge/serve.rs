@@ -11,32 +11,26 @@ use allotment_proto::internal::allot::JobSelection;
 use futures_util::StreamExt as _;
 use tokio::sync::{Mutex, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::dag_status::DagStatusCache;
 use super::http::{Streamed, async_stream};
 use super::permissions::{self, QueueAccessRules, QueueCaller};
-use super::spool_space::{SpoolSpace, on_disk};
+use super::spool_space::SpoolSpace;
 use super::submit_files::links::ReplicaLinks;
 use super::transfer::SandboxAccess;
 use super::waiters::{WaitSelectionCounts, Waiters};
-use super::{QueueRequest, output_paths, spool_dir, submit_machines, time_limits};
+use super::{QueueRequest, submit_machines, time_limits};
 use crate::edge::spool::InputFileServer;
-use crate::internal::core::file_names::{environment_note, submission_notes};
 use crate::internal::core::job::JobKey;
-use crate::internal::core::outside_machine::is_spooled_automatically;
-use crate::internal::core::remote_files::FileLocation;
 use crate::internal::core::schedules::ScheduleRejection;
-use crate::internal::core::submit_machine::SubmitMachine;
 use crate::internal::core::{
     InvalidQueueRequest, JobAction, QueueCore, QueueRejection, QueueReply, view,
 };
-use crate::internal::protocol::{self, DEFERRED_HEADER, Relocation};
+use crate::internal::protocol::{self, Relocation};
 use crate::internal::store::{HistoryJob, HistoryReader, QueueStoreError};
 use crate::local_files::LocalFiles;
 use crate::old_form::ListingForm;
-use crate::summary::JobReference;
 use crate::wire::batch_server::Batch;
 
 /// The maximum number of jobs in one response.
@@ -116,43 +110,6 @@ impl QueueServer {
             .map_err(|error| Status::unavailable(format!("cannot replicate the spool: {error}")))
     }
 
-    /// Stores a part of a submission's input files, if they fit.
-    async fn store_upload(
-        &self,
-        caller: &QueueCaller,
-        request: allot::SpoolFilesRequest,
-    ) -> Result<(), Status> {
-        let (name, team) = (
-            caller.spool_dir_name(&request.spool)?,
-            caller.confined_to().into_iter().next(),
-        );
-        let len = (request.pieces.iter())
-            .map(|it| on_disk(it.data().len() as u64))
-            .sum();
-        let directory = Path::new(&self.spool_dir).join(&name);
-        let is_used = blocking(move || Ok(directory.is_dir())).await?
-            && (self.inspect(QueueCore::spool_dir_names).await?).contains(&name);
-        let admit = || {
-            let (space, team) = (Arc::clone(&self.space), team.clone());
-            let directory = Path::new(&self.spool_dir).join(&name);
-            blocking(move || Ok(space.admit(&directory, team.as_deref(), len)))
-        };
-        if admit().await?.is_err() {
-            // The files of removed jobs would otherwise stay for a day.
-            let submitted = self.space.submitted().clone();
-            self.sweep(submitted).await?;
-            if let Err(full) = admit().await? {
-                // So would the earlier parts of this upload.
-                self.space.uploads().remove(&name);
-                self.sweep([name.clone()].into()).await?;
-                return Err(Status::resource_exhausted(full.to_string()));
-            }
-        }
-        let (replicas, root) = (self.directory.clone(), self.spool_dir.clone());
-        self.space.on_upload(&name);
-        blocking(move || spool_dir::store_inputs(&replicas, &root, &name, &request, is_used)).await
-    }
-
     /// Reads the database without blocking the runtime.
     pub(super) async fn read_history<T: Send + 'static>(
         &self,
@@ -202,118 +159,6 @@ impl QueueServer {
         };
         let (owned, others) = self.inspect(move |core| core.clusters_of(&owner)).await?;
         permissions::restrict_to_own(selection, (&owned, &others), caller)
-    }
-
-    /// Authorizes and checks a submission, and locates the files of its clusters.
-    pub(super) async fn prepare_submission(
-        &self,
-        caller: QueueCaller,
-        origin: Option<SubmitMachine>,
-        mut request: allot::SubmitJobsRequest,
-    ) -> Result<(allot::SubmitJobsRequest, Vec<FileLocation>), Status> {
-        self.assign_groups(&caller, &mut request).await?;
-        let server = self.clone();
-        let (request, locations) = blocking(move || {
-            caller.authorize_submission(&mut request)?;
-            spool_dir::take_rows(&server.spool_dir, &caller, &mut request)?;
-            let (group, mut locations) = (server.directory.group(), Vec::new());
-            for cluster in &mut request.clusters {
-                let location = server.locate(group.as_ref(), origin.as_ref(), cluster)?;
-                if !location.is_remote {
-                    let checked = output_paths::check(cluster);
-                    checked.map_err(|error| Status::failed_precondition(error.to_string()))?;
-                }
-                locations.push(location);
-            }
-            Ok((request, locations))
-        })
-        .await?;
-        for (cluster, location) in request.clusters.iter().zip(&locations) {
-            if let Some(machine) = location.machine.as_ref().filter(|_| location.is_remote) {
-                self.check_remote_paths(machine, cluster).await?;
-            }
-        }
-        Ok((request, locations))
-    }
-
-    /// Authorizes a submission and queues its jobs.
-    pub(super) async fn submit(
-        &self,
-        caller: QueueCaller,
-        auth: Option<AuthContext>,
-        origin: Option<SubmitMachine>,
-        request: allot::SubmitJobsRequest,
-    ) -> Result<Response<allot::SubmitJobsResponse>, Status> {
-        // The commands describe their machine, and send each job's environment as it is meant.
-        let mut written_by_hand = request.clusters.iter().filter(|_| origin.is_none());
-        let dropped = written_by_hand.find_map(environment_note);
-        let prepared = self.prepare_submission(caller, origin, request);
-        let (mut request, locations) = prepared.await?;
-        let _pinned = self.pin_snapshots(&request.clusters).await?;
-        let spools = (request.clusters.iter()).filter_map(|cluster| cluster.template.spool.clone());
-        let spools = Vec::from_iter(spools);
-        for spool in &spools {
-            self.mirror(&Path::new(&self.spool_dir).join(spool)).await?;
-        }
-        let remote = locations.iter().find(|location| location.is_remote);
-        let remote = remote.and_then(|location| location.machine.clone().map(Arc::new));
-        let is_spooled = (request.clusters.iter()).any(|it| is_spooled_automatically(&it.template));
-        let mut notes = submission_notes(&request.clusters);
-        notes.extend(dropped);
-        // Only a caller that chose its spool can have forgotten an upload.
-        if !is_spooled && !spools.is_empty() {
-            let (space, root) = (Arc::clone(&self.space), self.spool_dir.clone());
-            let find = move || {
-                let mut clusters = request.clusters.iter();
-                let note = clusters.find_map(|it| spool_dir::input_note(&space, &root, it));
-                Ok((request, note))
-            };
-            let note;
-            (request, note) = blocking(find).await?;
-            notes.extend(note);
-        }
-        let (request, failures) = self.resolve_dependencies(request).await?;
-        // A submission is atomic, so its first cluster stands for all.
-        let first = (request.clusters.first()).and_then(|it| Some((it.cluster?, it.owner.clone())));
-        let request = QueueRequest::SubmitFrom(request, locations, failures);
-        let reply = self.send_request(request).await;
-        if let Some((id, owner)) = first.filter(|_| reply.as_ref().is_err_and(protocol::is_expired))
-        {
-            self.reject_if_finished(id, &owner).await?;
-        }
-        match reply? {
-            QueueReply::Submitted(clusters) => {
-                self.space.on_submitted(spools);
-                let submitted = JobSelection {
-                    clusters: clusters.iter().map(|new| new.cluster).collect(),
-                    ..JobSelection::default()
-                };
-                auth.inspect(|auth| auth.about(permissions::describe_selection(&submitted)));
-                let mut response = Response::new(allot::SubmitJobsResponse { clusters, notes });
-                let is_deferred = !self.await_events(Vec::from_iter(remote)).await;
-                for (header, is_set) in [
-                    (DEFERRED_HEADER, is_deferred),
-                    (protocol::SPOOLED_HEADER, is_spooled),
-                ] {
-                    if is_set {
-                        (response.metadata_mut()).insert(header, MetadataValue::from_static("1"));
-                    }
-                }
-                Ok(response)
-            }
-            _ => Err(Status::internal("unexpected response from the queue")),
-        }
-    }
-
-    /// The core forgets a finished cluster, and would advise its owner to submit it a second time.
-    async fn reject_if_finished(&self, id: u32, owner: &str) -> Result<(), Status> {
-        let find = move |reader: &HistoryReader| reader.resolve(JobReference { id, index: None });
-        match self.read_history(find).await? {
-            Some(found) if found.id == id && *found.cluster.owner == *owner => {
-                Err(rejection_status(&QueueRejection::Exists(id)))
-            }
-            _ => Ok(()),
-        }
     }
 
     /// Authorizes an action and applies it to the selected jobs.
@@ -369,7 +214,7 @@ impl QueueServer {
     }
 }
 
-fn rejection_status(refusal: &QueueRejection) -> Status {
+pub(super) fn rejection_status(refusal: &QueueRejection) -> Status {
     let message = refusal.to_string();
     match refusal {
         QueueRejection::Invalid(InvalidQueueRequest::NotReserved { .. }) => {
