@@ -185,6 +185,19 @@ class Warnings(SpooledJobs):
         (listed,) = self.queue.ListJobs(request, timeout=TIMEOUT).jobs
         self.assertEqual(self.submit(directory, "cat", spool=listed.spec.spool, input="/far/in1").notes, [])
 
+    def test_a_name_that_is_not_utf_8_is_the_reason_of_the_hold(self):
+        cluster = self.submit(self.new_directory(), r"echo > $(printf 'caf\351')").clusters[0].cluster
+        request = self.batch.ShowJobRequest(job={"cluster": cluster, "proc": 0})
+        while (job := self.queue.ShowJob(request, timeout=TIMEOUT)).state not in ["held", "completed"]:
+            time.sleep(0.1)
+        self.assertRegex(job.reason, "caf.*not UTF-8")
+
+    def test_a_fetch_removes_the_draft_of_a_killed_one(self):
+        directory = self.new_directory()
+        (directory / ".result.0.part").write_text("half")
+        self.say("allot", "job", "fetch", self.finish(directory, "echo whole > result"))
+        self.assertEqual({it.name: it.read_text() for it in directory.iterdir()}, {"result": "whole\n"})
+
     def test_overlapping_fetches_bring_whole_files(self):
         for _ in range(6):
             directory = self.new_directory()

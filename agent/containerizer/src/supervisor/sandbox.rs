@@ -168,9 +168,8 @@ pub(crate) fn summarize_sandbox(sandbox: &Path) -> allot::SandboxSummary {
                 summary.truncated || metadata.is_dir() && is_visible && has_entries();
             continue;
         }
-        let Ok(name) = entry.file_name().into_string() else {
-            continue;
-        };
+        // A name that is not UTF-8 is listed too, so that the task does not seem to have left nothing.
+        let name = entry.file_name().to_string_lossy().into_owned();
         if name.starts_with(allotment_proto::timed_logs::INDEX_PREFIX) {
             continue;
         }
