@@ -119,14 +119,10 @@ pub fn write(piece: &FilePiece, path: &Path) -> io::Result<bool> {
             }
             _ => error,
         })?;
-    let is_last = write_into(piece, &file)?;
-    if is_last {
-        file.sync_all()?;
-    }
-    Ok(is_last)
+    write_into(piece, &file)
 }
 
-/// Like [`write()`], for an open file that the caller syncs.
+/// Like [`write()`], for an open file.
 pub(crate) fn write_into(piece: &FilePiece, file: &File) -> io::Result<bool> {
     let Some(n_stored) = file.metadata()?.len().checked_sub(piece.offset()) else {
         return Err(io::Error::other("an earlier chunk is missing"));
@@ -144,6 +140,7 @@ pub(crate) fn write_into(piece: &FilePiece, file: &File) -> io::Result<bool> {
     let is_last = piece.data().len() < CHUNK_BYTES_MAX;
     if is_last {
         file.set_permissions(Permissions::from_mode(piece.mode & 0o777 | 0o400))?;
+        file.sync_all()?;
     }
     Ok(is_last)
 }

@@ -119,6 +119,7 @@ pub async fn fetch(
             fetched_jobs.add(&job.outcome);
         }
         report.n_jobs += removal.selection.jobs.len();
+        newer.lock().await.sync()?;
         remove(queue, batch, removal).await?;
     }
     let mut notes = newer.into_inner().into_notes();

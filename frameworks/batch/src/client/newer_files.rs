@@ -7,9 +7,10 @@ use std::io::{self, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use allotment_files::internal::Draft;
+use allotment_files::internal::{Draft, sync_directory};
 use allotment_framework_sdk::runtime;
 use allotment_proto::internal::allot::JobView;
+use anyhow::Context as _;
 
 use crate::internal::core::job::JobKey;
 
@@ -88,6 +89,8 @@ pub(crate) struct NewerFiles {
     margin: Option<Duration>,
     /// These files may be new only because this download has written them.
     written: BTreeSet<PathBuf>,
+    /// Syncing a directory after each of its files would make a download much slower.
+    unsynced_directories: BTreeSet<PathBuf>,
     notes: Vec<String>,
     /// The number of files of which two versions are kept.
     n_kept: usize,
@@ -101,7 +104,7 @@ impl NewerFiles {
         }
     }
 
-    /// Commits the complete `draft`, which `job` has written for `target`.
+    /// Commits the complete and synced `draft`, which `job` has written for `target`.
     pub(super) fn place(
         &mut self,
         job: FetchedJob,
@@ -152,7 +155,17 @@ impl NewerFiles {
             // Not every network file system can set it.
             let _ = draft.file().set_modified(time);
         }
-        draft.commit().map(drop)
+        self.unsynced_directories.insert(target.with_file_name("."));
+        draft.commit_unsynced().map(drop)
+    }
+
+    /// Makes the names of the placed files durable. It must precede the removal of their jobs.
+    pub(crate) fn sync(&mut self) -> anyhow::Result<()> {
+        while let Some(directory) = self.unsynced_directories.pop_first() {
+            let synced = sync_directory(&directory);
+            synced.with_context(|| format!("cannot sync {}", directory.display()))?;
+        }
+        Ok(())
     }
 
     fn note(&mut self, note: String) {

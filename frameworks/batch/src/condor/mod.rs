@@ -280,7 +280,7 @@ async fn transfer_data(
             }
             remarks.add(&job.into());
         }
-        Ok(())
+        newer.sync()
     };
     let downloaded = download.await;
     let mut notes = newer.into_notes();
