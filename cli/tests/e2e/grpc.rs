@@ -51,6 +51,13 @@ fn no_file_of_a_spooled_job_is_lost_without_a_message() {
 #[test]
 #[ignore = "needs grpcio"]
 fn a_spooled_job_warns_of_files_that_are_missing_or_stale() {
-    let patterns = ["a_fetch_says", "an_upload", "overlapping", "an_input"];
+    let patterns = [
+        "a_fetch_says",
+        "a_fetch_removes",
+        "a_name",
+        "an_upload",
+        "overlapping",
+        "an_input",
+    ];
     run_cases("test_spool.py", &patterns, 1);
 }
