@@ -43,7 +43,7 @@ pub(super) async fn run(ctx: &CliContext, args: JobFetchArgs) -> anyhow::Result<
     let outcome = fetch(ctx, &mut batch, &selection, scope, Some(Duration::ZERO)).await?;
     print_notes(&outcome, &selection);
     let report = outcome.report;
-    if let Some(error) = outcome.unwritten {
+    if let Some(error) = outcome.failure {
         let n = report.n_jobs;
         return Err(error.context(format!("fetched the output of only {n} job(s)")));
     }
@@ -97,7 +97,7 @@ pub(super) async fn after_wait(
     let outcome = fetch(ctx, batch, selection, FetchScope::Automatic, Some(margin)).await?;
     print_notes(&outcome, selection);
     other_hosts(&outcome.report).inspect(|it| output::note(it));
-    outcome.unwritten.map_or(Ok(()), Err)
+    outcome.failure.map_or(Ok(()), Err)
 }
 
 fn other_hosts(report: &FetchReport) -> Option<String> {

@@ -54,8 +54,9 @@ pub struct FetchOutcome {
     /// They name the files that were newer than a job's or did not come back, and the output that a
     /// wait does not download.
     pub notes: Vec<String>,
-    /// The error for the first job whose files could not be written. Its output still waits.
-    pub unwritten: Option<anyhow::Error>,
+    /// The error that has ended the fetch, or that for the first job whose files could not be
+    /// written. The output that it concerns still waits.
+    pub failure: Option<anyhow::Error>,
 }
 
 /// Fetches the output of the selected jobs that have finished, oldest first. A file stays if it has
@@ -72,7 +73,7 @@ pub async fn fetch(
     let newer = tokio::sync::Mutex::new(NewerFiles::with_margin(margin));
     let (mut unwritten, mut n_requested, mut fetched_jobs) = (None, 0, FetchRemarks::default());
     let waiting = resuming(queue, batch, async |batch, _| list(batch, selection).await).await?;
-    for jobs in waiting.chunks(REMOVAL_BATCH) {
+    let mut fetch_batch = async |jobs: &[SpooledJob]| {
         let mut removal = JobActionRequest {
             discard_output: Some(true),
             ..JobActionRequest::default()
@@ -120,7 +121,15 @@ pub async fn fetch(
         }
         report.n_jobs += removal.selection.jobs.len();
         newer.lock().await.sync()?;
-        remove(queue, batch, removal).await?;
+        remove(queue, batch, removal).await
+    };
+    // The notes must survive an error, because a later fetch would not rename those files again.
+    let mut failure = None;
+    for jobs in waiting.chunks(REMOVAL_BATCH) {
+        if let Err(error) = fetch_batch(jobs).await {
+            failure = Some(error);
+            break;
+        }
     }
     let mut notes = newer.into_inner().into_notes();
     // A wait reports on all jobs itself, spooled or not.
@@ -136,7 +145,7 @@ pub async fn fetch(
     Ok(FetchOutcome {
         report,
         notes,
-        unwritten,
+        failure: failure.or(unwritten),
     })
 }
 

@@ -91,6 +91,8 @@ pub(crate) struct NewerFiles {
     written: BTreeSet<PathBuf>,
     /// Syncing a directory after each of its files would make a download much slower.
     unsynced_directories: BTreeSet<PathBuf>,
+    /// The event logs that have grown. Many jobs can share one.
+    unsynced_logs: BTreeSet<PathBuf>,
     notes: Vec<String>,
     /// The number of files of which two versions are kept.
     n_kept: usize,
@@ -155,12 +157,29 @@ impl NewerFiles {
             // Not every network file system can set it.
             let _ = draft.file().set_modified(time);
         }
-        self.unsynced_directories.insert(target.with_file_name("."));
+        self.on_created(target);
         draft.commit_unsynced().map(drop)
     }
 
-    /// Makes the names of the placed files durable. It must precede the removal of their jobs.
+    /// Notes a new name, of a file or a directory.
+    pub(super) fn on_created(&mut self, path: &Path) {
+        self.unsynced_directories.insert(path.with_file_name("."));
+    }
+
+    /// Notes an event log that has been created or has grown.
+    pub(super) fn on_logged(&mut self, path: &Path) {
+        if let Some(log) = path.canonicalize().ok().filter(|it| it.is_file()) {
+            self.on_created(&log);
+            self.unsynced_logs.insert(log);
+        }
+    }
+
+    /// Makes the downloaded files durable. It must precede the removal of their jobs.
     pub(crate) fn sync(&mut self) -> anyhow::Result<()> {
+        while let Some(log) = self.unsynced_logs.pop_first() {
+            let synced = File::open(&log).and_then(|it| it.sync_data());
+            synced.with_context(|| format!("cannot sync {}", log.display()))?;
+        }
         while let Some(directory) = self.unsynced_directories.pop_first() {
             let synced = sync_directory(&directory);
             synced.with_context(|| format!("cannot sync {}", directory.display()))?;

@@ -155,6 +155,15 @@ pub(crate) async fn fetch(
     Ok(None)
 }
 
+fn create_directory(path: &Path, mode: u32, newer: &mut NewerFiles) -> io::Result<()> {
+    let missing = path.ancestors().take_while(|it| !it.exists());
+    missing.for_each(|directory| newer.on_created(directory));
+    std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(mode)
+        .create(path)
+}
+
 /// `pending` is the draft of the file whose last chunk has not arrived.
 fn write_chunk(
     piece: &FilePiece,
@@ -164,12 +173,10 @@ fn write_chunk(
 ) -> io::Result<()> {
     let path = Path::new(&piece.path);
     if piece.folder() {
-        return std::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(piece.mode & 0o777 | 0o700)
-            .create(path);
+        return create_directory(path, piece.mode & 0o777 | 0o700, newer);
     }
     if piece.events() {
+        create_directory(&path.with_file_name(""), 0o777, newer)?;
         let mut log = File::options()
             .read(true)
             .append(true)
@@ -179,6 +186,7 @@ fn write_chunk(
         log.read_to_end(&mut existing)?;
         let is_present =
             String::from_utf8_lossy(&existing).contains(&*String::from_utf8_lossy(piece.data()));
+        newer.on_logged(path);
         return if is_present {
             Ok(())
         } else {

@@ -188,5 +188,5 @@ pub async fn fetch(
     scope: fetch::FetchScope,
 ) -> anyhow::Result<fetch::FetchReport> {
     let outcome = fetch::fetch(queue, batch, selection, scope, None).await?;
-    outcome.unwritten.map_or(Ok(outcome.report), Err)
+    outcome.failure.map_or(Ok(outcome.report), Err)
 }
