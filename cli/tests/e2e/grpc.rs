@@ -20,6 +20,7 @@ fn run_cases(file: &str, patterns: &[&str], n_tests: usize) {
         cases.arg("-B").arg(directory.join(file));
         cases.args(["-k", pattern]);
         cases.env("ALLOT_TEST_BINARY", env!("CARGO_BIN_EXE_allot"));
+        cases.env("ALLOT_TEST_DATA", data.path());
         let ended = finish(cases.env("ALLOT_TEST_SERVERS", servers.to_string()));
         let count = format!("Ran {n_tests} test");
         assert!(ended.stderr.contains(&count), "{ended:?}");
@@ -31,7 +32,7 @@ fn run_cases(file: &str, patterns: &[&str], n_tests: usize) {
 #[test]
 #[ignore = "needs grpcio"]
 fn the_proto_files_describe_every_method_and_generate_a_working_client() {
-    run_cases("test_protocols.py", &["test_"], 16);
+    run_cases("test_protocols.py", &["test_"], 17);
 }
 
 #[test]
@@ -54,7 +55,10 @@ fn a_spooled_job_warns_of_files_that_are_missing_or_stale() {
     let patterns = [
         "a_fetch_says",
         "a_fetch_removes",
+        "a_fetch_that",
         "a_name",
+        "a_rerun",
+        "a_constraint",
         "an_upload",
         "overlapping",
         "an_input",

@@ -1,6 +1,7 @@
 """Checks the .proto files against a running cluster, with a client that grpcio generates from them.
 
-`cli/tests/e2e/grpc.rs` runs it, with the components' URLs in ALLOT_TEST_SERVERS and `allot` in ALLOT_TEST_BINARY.
+`cli/tests/e2e/grpc.rs` runs it, with the components' URLs in ALLOT_TEST_SERVERS, their data directory in
+ALLOT_TEST_DATA, and `allot` in ALLOT_TEST_BINARY.
 """
 
 import importlib
@@ -523,15 +524,55 @@ class JobOptions(unittest.TestCase):
                 self.assertIn(text, note)
 
     def test_a_wait_counts_the_same_before_and_after_a_removal(self):
-        for limit in [None, 0, 1, 2]:
-            selection = {"clusters": [self.submit({"max_running": limit}, [{"count": 5}])]}
+        for limit, alone in itertools.product([None, 0, 1, 2], [[], [3], [4, 2], [4, 3, 2, 1]]):
+            cluster = self.submit({"max_running": limit}, [{"count": 5}])
+            selection = {"clusters": [cluster]}
             request = self.batch.WaitJobsRequest(selection=selection)
             early = self.queue.WaitJobs(request, timeout=TIMEOUT)
             self.assertEqual(next(early).total, 5)
-            self.queue.RemoveJobs(self.batch.JobActionRequest(selection=selection), timeout=TIMEOUT)
+            for n, proc in enumerate(alone, 1):
+                removal = self.batch.JobActionRequest(selection={"jobs": [{"cluster": cluster, "proc": proc}]})
+                self.assertEqual(self.queue.RemoveJobs(removal, timeout=TIMEOUT).changed, 1)
+                self.assertEqual(next(self.queue.WaitJobs(request, timeout=TIMEOUT)).failed_before, n)
+            removed = self.queue.RemoveJobs(self.batch.JobActionRequest(selection=selection), timeout=TIMEOUT)
+            self.assertEqual(removed.changed, 5 - len(alone))
             self.assertEqual(sum(not job.success for it in early for job in it.ended), 5)
             (late,) = self.queue.WaitJobs(request, timeout=TIMEOUT)
             self.assertEqual((late.total, late.failed_before), (5, 5), limit)
+
+    def test_a_copy_of_a_listed_job_does_what_the_job_did(self):
+        directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        directory.chmod(0o777)
+        script = {"executable": "/bin/sh", "transfer_executable": False, "initial_dir": str(directory), "numbered": True}
+        script |= {"arguments": {"items": ["-c", "echo #pRoCiD# $ALLOT_ARRAY_INDEX"]}, "output": f"{directory}/#pRoCiD#"}
+        variable = {"environment": {"items": [{"name": "ALLOT_ARRAY_INDEX", "value": "#pRoCiD#"}]}}
+        arrays = [{"array_indices": "4,9"}, {"array_indices": "0-1", "array_throttle": 1}]
+
+        def run(cluster):
+            selection = {"clusters": [cluster]}
+            self.queue.ReleaseJobs(self.batch.JobActionRequest(selection=selection), timeout=TIMEOUT)
+            list(self.queue.WaitJobs(self.batch.WaitJobsRequest(selection=selection), timeout=TIMEOUT))
+            written = {it.name: it.read_text() for it in directory.iterdir()}
+            for it in directory.iterdir():
+                it.unlink()
+            return written
+
+        for options, more in itertools.product([{}, *arrays], [{}, variable]):
+            cluster = self.submit({**script, **more, "options": options}, [{"count": 2}])
+            listed = self.specs(cluster)[1]
+            # An edit can send back what was listed.
+            self.edit({"clusters": [cluster]}, {"options": listed.options, "priority": 1})
+            if options:
+                index = {"options": {"array_indices": listed.options.array_indices}}
+                self.assertRaisesRegex(grpc.RpcError, "ArrayIndices", self.edit, {"clusters": [cluster]}, index)
+            last = max(run(cluster).items())
+            request = self.batch.ListHistoryRequest(selection={"jobs": [{"cluster": cluster, "proc": int(last[0])}]}, whole=True)
+            (ended,) = self.queue.ListHistory(request, timeout=TIMEOUT, metadata=[("allot-job-format", "2")]).jobs
+            self.assertEqual((listed.hold, ended.spec.hold), (True, False))
+            for template in [listed, ended.spec]:
+                copy = {"owner": "ann", "batch_name": "", "template": template, "procs": [{"count": 1}]}
+                reply = self.queue.SubmitJobs(self.batch.SubmitJobsRequest(clusters=[copy]), timeout=TIMEOUT)
+                self.assertEqual(list(run(reply.clusters[0].cluster).items()), [last], (options, more))
 
     def test_a_misspelt_policy_is_rejected(self):
         selection = {"clusters": [self.submit({}, [{"count": 1}])]}

@@ -198,6 +198,60 @@ class Warnings(SpooledJobs):
         self.say("allot", "job", "fetch", self.finish(directory, "echo whole > result"))
         self.assertEqual({it.name: it.read_text() for it in directory.iterdir()}, {"result": "whole\n"})
 
+    def test_a_fetch_that_fails_names_the_files_that_it_has_renamed(self):
+        directory = self.new_directory()
+        clusters = [self.finish(directory, f"echo result > {name}", spool=name) for name in ["edited", "damaged"]]
+        (directory / "edited").write_text("mine")
+        (stored,) = Path(os.environ["ALLOT_TEST_DATA"]).glob("batch/**/damaged")
+        stored.write_text("broken\n")
+        with self.assertRaises(subprocess.CalledProcessError) as failed:
+            self.say("allot", "job", "fetch", *clusters)
+        self.assertIn(f"edited.~{clusters[0]}.0~", failed.exception.output)
+        self.say("allot", "job", "rm", "--discard-output", *clusters)
+
+    def test_a_rerun_replaces_the_result_or_says_what_it_lacks(self):
+        def rerun(cluster, change=lambda spec: None):
+            request = self.batch.ListHistoryRequest(selection={"clusters": [cluster]}, whole=True)
+            (job,) = self.queue.ListHistory(request, timeout=TIMEOUT, metadata=[("allot-job-format", "2")]).jobs
+            change(job.spec)
+            copy = {"owner": job.owner, "batch_name": "", "template": job.spec, "procs": [{"count": 1}]}
+            return self.queue.SubmitJobs(self.batch.SubmitJobsRequest(clusters=[copy]), timeout=TIMEOUT)
+
+        orders = ["failed rerun fixed", "rerun fixed failed", "rerun failed fixed"]
+        for order, has_delivery in itertools.product(orders, [False, True]):
+            directory, said = self.new_directory(), ""
+            fields = {"delivery": {"submitted_ns": time.time_ns()}} if has_delivery else {}
+            script = 'echo "${FIX:-partial}" > result; [ "$FIX" ]'
+            clusters = {"failed": self.finish(directory, script, log=f"{directory}/new/deep/log", **fields)}
+            for step in order.split():
+                if step == "rerun":
+                    time.sleep(0.05)
+                    reply = rerun(clusters["failed"], lambda spec: spec.environment.items.add(name="FIX", value="good"))
+                    clusters["fixed"] = reply.clusters[0].cluster
+                    request = self.batch.WaitJobsRequest(selection={"clusters": [clusters["fixed"]]})
+                    list(self.queue.WaitJobs(request, timeout=TIMEOUT))
+                else:
+                    said = self.say("allot", "job", "fetch", clusters[step])
+            name = "result"
+            # A delivery replaces no result that arrived after its submission (docs/projects.md).
+            if has_delivery and order == "rerun failed fixed":
+                name += f".~{clusters['fixed']}.0~"
+                self.assertIn(name, said)
+            self.assertEqual((directory / name).read_text(), "good\n", (order, fields))
+            self.assertEqual((directory / "new/deep/log").read_text().count("Job terminated"), 2)
+
+        self.upload("auto1", "/far/in", b"text")
+        cluster = self.finish(directory, "cat > copy", spool="auto1", input="/far/in")
+        self.say("allot", "job", "fetch", cluster)
+        reply = rerun(cluster, lambda spec: setattr(spec.options, "array_throttle", 0))
+        self.assertRegex("".join(reply.notes), "`array_throttle` is 0.*/far/in is not in the spool")
+
+    def test_a_constraint_names_the_jobs_that_it_skips(self):
+        cluster = self.submit(self.new_directory(), "true", 5, hold=True, max_running=2).clusters[0].cluster
+        said = self.say("condor_rm", "-constraint", f"ClusterId == {cluster} && ProcId > 0")
+        self.assertIn(f"3 job(s) of cluster {cluster}", said)
+        self.assertNotIn("note", self.say("condor_rm", "-constraint", f"ClusterId == {cluster}"))
+
     def test_overlapping_fetches_bring_whole_files(self):
         for _ in range(6):
             directory = self.new_directory()

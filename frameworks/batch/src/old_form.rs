@@ -19,7 +19,7 @@ use crate::internal::core::factory::StoredFactory;
 use crate::internal::core::record::{StoredCluster, StoredEnd, StoredJob};
 use crate::internal::core::schedules::StoredSchedule;
 use crate::internal::job_options::attributes::{OPTION_ATTRIBUTES, TIME_LIMIT};
-use crate::internal::job_options::{self, merge};
+use crate::internal::job_options::{self, listed, merge};
 
 /// A message that may contain descriptions of jobs.
 pub(crate) trait OldForm {
@@ -76,9 +76,13 @@ impl ListingForm {
         }
     }
 
-    pub(crate) fn apply(self, listed: &mut impl OldForm) {
-        if self == Self::Policies {
-            listed.for_each_spec(replace_with_policies);
+    /// Release 0.3.0 lists a job as it was submitted, so only the new form is made copyable.
+    pub(crate) fn apply(self, jobs: &mut [allot::JobView]) {
+        for job in jobs {
+            match self {
+                Self::Policies => job.for_each_spec(replace_with_policies),
+                Self::Fields => listed::make_copyable(job),
+            }
         }
     }
 }

@@ -176,6 +176,10 @@ impl QueueCore {
         released(self.stepping().step(now, convert(input)))
     }
 
+    pub fn unmaterialized(&self, id: u32) -> Range<u32> {
+        self.inner.unmaterialized(id).bounds()
+    }
+
     pub fn set_connected_machines(&mut self, machines: Vec<SubmitMachine>) {
         self.inner.set_connected_machines(machines);
     }
@@ -258,7 +262,6 @@ impl QueueCore {
         pub fn team_of(&self, account: &str) -> Option<Role>;
         pub fn to_measure(&self, now: Timestamp, after: Option<&TaskId>) -> UsageRound;
         pub fn undelivered(&self) -> impl ExactSizeIterator<Item = JobKey>;
-        pub fn unmaterialized(&self, id: u32) -> Range<u32>;
         pub fn wait_reason(&self, key: JobKey) -> Option<WaitReason>;
     }
 }

@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-use allotment_classads::ClassAd;
+use allotment_classads::{AdExpression, ClassAd};
 use allotment_proto::internal::allot::{
-    EditJobsRequest, JobActionRequest, JobActionResponse, JobId, JobSelection, JobSpec,
-    JobVariable, JobVariables,
+    EditJobsRequest, JobActionRequest, JobActionResponse, JobClusterView, JobId, JobSelection,
+    JobSpec, JobVariable, JobVariables,
 };
 
 use super::args::{CondorArgs, OptionArity};
 use super::job_filter::{JobFilter, for_each_page, last_finished, left_in_queue};
 use super::{CondorPool, Tool};
 use crate::internal::client::QueueCalls as _;
-use crate::internal::client::{BatchClientError, BatchConnection, CommandOutput, parse};
+use crate::internal::client::{BatchClientError, BatchConnection, CommandOutput, parse, user};
 use crate::internal::submit::edit;
 
 /// The options of these commands.
@@ -113,7 +113,7 @@ pub(super) async fn run(
                 // selection.
                 (job_filter.selection, job_filter.owners) = (None, Vec::new());
             }
-            select_matching(&mut batch, tool, job_filter).await?
+            select_matching(&mut batch, output, tool, job_filter).await?
         } else {
             JobSelection {
                 all: Some(true),
@@ -302,6 +302,7 @@ impl JobActionRun {
 
 async fn select_matching(
     batch: &mut BatchConnection,
+    output: &dyn CommandOutput,
     tool: Tool,
     mut job_filter: JobFilter,
 ) -> anyhow::Result<JobSelection> {
@@ -339,23 +340,45 @@ async fn select_matching(
         Ok(true)
     })
     .await?;
+    let names = job_filter.constraint.iter().flat_map(AdExpression::names);
+    let mut names = names.map(|name| {
+        SHARED_ATTRIBUTES
+            .iter()
+            .any(|it| it.eq_ignore_ascii_case(name))
+    });
+    let (is_per_job, user) = (names.any(|is_shared| !is_shared), user());
+    let is_skipped = |it: &&JobClusterView| {
+        is_per_job
+            && it.unmaterialized() > 0
+            && it.owner == user
+            && !whole_clusters.contains(&it.cluster)
+    };
+    for skipped in job_filter.clusters(&clusters).filter(is_skipped) {
+        output.note(&format!(
+            "the constraint was not applied to {} job(s) of cluster {} that are not materialized; \
+             name the whole cluster, or remove single jobs by their ids",
+            skipped.unmaterialized(),
+            skipped.cluster
+        ));
+    }
     selection.clusters.extend(whole_clusters);
     Ok(selection)
 }
 
-/// The attributes that all jobs of a cluster share. A constraint that this ad satisfies also
-/// selects the jobs that are not yet materialized.
+/// The attributes that all jobs of a cluster share.
+const SHARED_ATTRIBUTES: [&str; 6] = [
+    "ClusterId",
+    "DAGManJobId",
+    "JobBatchName",
+    "Owner",
+    "QDate",
+    "User",
+];
+
+/// A constraint that this ad satisfies also selects the jobs that are not yet materialized.
 fn cluster_ad(job: &ClassAd) -> ClassAd {
-    const SHARED: [&str; 6] = [
-        "ClusterId",
-        "DAGManJobId",
-        "JobBatchName",
-        "Owner",
-        "QDate",
-        "User",
-    ];
     let mut ad = ClassAd::default();
-    for name in SHARED {
+    for name in SHARED_ATTRIBUTES {
         if let Some(value) = job.get(name) {
             ad.insert(name, value.clone());
         }

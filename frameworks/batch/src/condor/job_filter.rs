@@ -123,7 +123,7 @@ impl JobFilter {
             && self.selection.as_ref().is_none_or(|s| s.jobs.is_empty())
     }
 
-    /// The selected clusters. Requires [`Self::has_whole_clusters`].
+    /// The clusters that the ids and owners select. See [`Self::has_whole_clusters`].
     pub(super) fn clusters<'a>(
         &self,
         all: &'a [JobClusterView],

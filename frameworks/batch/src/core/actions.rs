@@ -35,6 +35,15 @@ impl QueueCore {
     /// # Errors
     /// [`QueueRejection::NoJob`] if a named cluster or job is not in the queue.
     pub fn select(&self, selection: &JobSelection) -> Result<BTreeSet<JobKey>, QueueRejection> {
+        self.select_for(selection, false)
+    }
+
+    /// Only a removal can name a job that is not materialized, because it has no state to change.
+    fn select_for(
+        &self,
+        selection: &JobSelection,
+        is_removal: bool,
+    ) -> Result<BTreeSet<JobKey>, QueueRejection> {
         if selection.all == Some(true) {
             return Ok(self.jobs.iter().map(|(key, _)| key).collect());
         }
@@ -51,14 +60,14 @@ impl QueueCore {
                 proc: job.proc,
             };
             if self.jobs.get(&key).is_none() {
-                return Err(QueueRejection::NoJob(
-                    match self.unmaterialized(key.cluster).contains(&key.proc) {
-                        true => {
-                            format!("{key} (until it is materialized, select its whole cluster)")
-                        }
-                        false => key.to_string(),
-                    },
-                ));
+                if !self.unmaterialized(key.cluster).contains(key.proc) {
+                    return Err(QueueRejection::NoJob(key.to_string()));
+                }
+                if !is_removal {
+                    return Err(QueueRejection::NoJob(format!(
+                        "{key} (until it is materialized, select its whole cluster)"
+                    )));
+                }
             }
             keys.insert(key);
         }
@@ -89,7 +98,8 @@ impl QueueCore {
         reason: Option<String>,
     ) {
         const REASON_MAX: usize = 1000;
-        let keys = match self.select(selection) {
+        let is_removal = matches!(action, JobAction::Remove | JobAction::RemoveAs(_));
+        let keys = match self.select_for(selection, is_removal) {
             Ok(keys) => keys,
             Err(refusal) => return self.reply(ticket, QueueReply::Refused(refusal)),
         };
@@ -115,9 +125,14 @@ impl QueueCore {
             }
         }
         for id in self.whole_clusters(selection) {
-            // A factory counts as a change only if no job changed.
+            let n_dropped = if is_removal {
+                self.unmaterialized(id).count()
+            } else {
+                0
+            };
+            // A paused or resumed factory counts as a change only if no job changed.
             if self.act_on_factory(now, id, action, &reason) {
-                changed = changed.max(1);
+                changed = n_dropped.saturating_add(changed).max(1);
             }
         }
         self.reply(ticket, QueueReply::Acted { changed, unchanged });
@@ -143,6 +158,7 @@ impl QueueCore {
     }
 
     fn remove_as(&mut self, now: Timestamp, key: JobKey, reason: &str, uid: Option<u32>) -> bool {
+        self.materialize_for_removal(now, key);
         self.begin_completing(now, key);
         self.log_eviction(now, key, reason);
         let Some(StoppedJob { acknowledgement }) = self.stop(key, None) else {

@@ -210,7 +210,7 @@ impl QueueCore {
         let later = self.unmaterialized(cluster);
         let (is_unfinished, has_failed) = match proc.map(|proc| JobKey { cluster, proc }) {
             Some(key) => (
-                self.jobs.get(&key).is_some() || later.contains(&key.proc),
+                self.jobs.get(&key).is_some() || later.contains(key.proc),
                 self.dependencies.failed.contains(&key),
             ),
             None => (

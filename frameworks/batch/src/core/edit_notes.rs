@@ -198,7 +198,7 @@ impl QueueCore {
         if let Some(job) = self.jobs.get(&key) {
             return job.spec(key, cluster);
         }
-        let is_pending = self.unmaterialized(key.cluster).contains(&key.proc);
+        let is_pending = self.unmaterialized(key.cluster).contains(key.proc);
         let edits = is_pending.then(|| self.pending_edits(key.cluster, key.proc));
         spec::overlay(
             &cluster.spec(key.proc),
@@ -240,7 +240,7 @@ impl QueueCore {
             let old = self.latest_spec(key, cluster);
             let is_edited = keys.contains(&key)
                 || whole.contains(&key.cluster)
-                    && self.unmaterialized(key.cluster).contains(&key.proc);
+                    && self.unmaterialized(key.cluster).contains(key.proc);
             let new = is_edited.then(|| edited_job(cluster, key.proc, &old, changes));
             notes.add_destinations(key, &old, new.as_ref().unwrap_or(&old));
             new.as_ref()

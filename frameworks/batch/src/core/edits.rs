@@ -11,7 +11,7 @@ use super::job::{BatchJobState, JobCluster, JobKey};
 use super::submit::{check_length, check_spec};
 use super::{QueueCore, QueueRejection, QueueReply, QueueTicket};
 use crate::internal::job_options::array::{INDEX_VARIABLE, with_index};
-use crate::internal::job_options::{self, ARRAY_THROTTLE};
+use crate::internal::job_options::{self, ARRAY_THROTTLE, listed};
 use crate::internal::submit::spec::{self, PROC_PLACEHOLDER};
 use crate::internal::submit::{edit, paths};
 use crate::internal::table::count_marks;
@@ -181,6 +181,12 @@ impl QueueCore {
         let mut changes = validate_changes(changes).map_err(QueueRejection::Invalid)?;
         let keys = self.select(selection)?;
         self.resolve_throttle(&keys, &mut changes);
+        let mut clusters: Vec<u32> = keys.iter().map(|key| key.cluster).collect();
+        clusters.dedup();
+        let edited = clusters.iter().chain(&selection.clusters);
+        let templates =
+            Vec::from_iter(edited.filter_map(|id| Some(&self.clusters.get(id)?.template)));
+        let changes = listed::without_derived(&changes, &templates).unwrap_or(changes);
         self.check_effect(selection, &keys, &changes)
             .map_err(QueueRejection::Invalid)?;
         self.check_edited_run_time(&keys, &changes)
@@ -198,8 +204,6 @@ impl QueueCore {
             ));
         }
         let (mut changed, mut unchanged) = (0, 0);
-        let mut clusters: Vec<u32> = keys.iter().map(|key| key.cluster).collect();
-        clusters.dedup();
         for key in keys {
             let priority = self.jobs.get(&key).map(|job| job.priority);
             if self.edit(key, &changes, source) {

@@ -1,11 +1,12 @@
 //! Late materialization: a cluster with `max_materialize` or `max_idle` creates its jobs on demand.
 //!
 //! A job that is not materialized has no state, no events and no history. It costs only its
-//! description.
+//! description. If it is removed alone, it is materialized out of order and ends at once.
 //!
 //! A *factory* is the state from which such a cluster creates (*materializes*) its remaining jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use allotment_proto::internal::allot::{JobSpec, JobView};
 use allotment_types::Timestamp;
@@ -33,6 +34,38 @@ struct JobFactory {
     stored: StoredFactory,
     /// Its jobs that have started and not ended. As in HTCondor, they do not count for `max_idle`.
     started: BTreeSet<u32>,
+    /// Its jobs after the next one that have been removed. Their history records store this.
+    removed_early: BTreeSet<u32>,
+}
+
+/// The jobs of a cluster that are not materialized yet.
+#[derive(Debug, Clone)]
+pub struct UnmaterializedJobs<'a> {
+    bounds: Range<u32>,
+    removed: &'a BTreeSet<u32>,
+}
+
+impl<'a> UnmaterializedJobs<'a> {
+    /// The numbers from the first of them to the cluster's end, which include removed jobs.
+    pub fn bounds(&self) -> Range<u32> {
+        self.bounds.clone()
+    }
+
+    pub(crate) fn contains(&self, proc: u32) -> bool {
+        self.bounds.contains(&proc) && !self.removed.contains(&proc)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.bounds.is_empty()
+    }
+
+    pub(crate) fn count(&self) -> u32 {
+        u32::try_from(self.bounds.len() - self.removed.len()).unwrap_or(u32::MAX)
+    }
+
+    pub(crate) fn procs(self) -> impl Iterator<Item = u32> + 'a {
+        self.bounds.filter(|proc| !self.removed.contains(proc))
+    }
 }
 
 /// The clusters that materialize jobs on demand.
@@ -58,6 +91,14 @@ fn has_started(job: &BatchJob) -> bool {
 }
 
 impl JobFactory {
+    /// Notes that job `proc` exists or has existed, and moves on to the first that has not.
+    fn mark_materialized(&mut self, proc: u32) {
+        self.removed_early.insert(proc);
+        while self.removed_early.remove(&self.stored.next) {
+            self.stored.next += 1;
+        }
+    }
+
     fn stop_reason(&self, cluster: &JobCluster) -> Option<FactoryStopReason> {
         let limit = |field: fn(&JobSpec) -> Option<u32>| {
             let edited = self.stored.edits.as_ref().and_then(field);
@@ -66,13 +107,14 @@ impl JobFactory {
                 .unwrap_or(u32::MAX)
         };
         let (max_jobs, max_idle) = (limit(|s| s.max_running), limit(|s| s.max_idle));
-        let present = self.stored.next - cluster.completed - cluster.failed - cluster.removed;
-        let idle = (present as usize).saturating_sub(self.started.len());
+        let ended = cluster.completed + cluster.failed + cluster.removed;
+        let present = self.stored.next as usize + self.removed_early.len() - ended as usize;
+        let idle = present.saturating_sub(self.started.len());
         if self.stored.next >= cluster.total {
             Some(FactoryStopReason::Done)
         } else if self.stored.paused {
             Some(FactoryStopReason::Paused)
-        } else if present >= max_jobs {
+        } else if present >= max_jobs as usize {
             Some(FactoryStopReason::MaxMaterialize(max_jobs))
         } else {
             (idle >= max_idle as usize).then_some(FactoryStopReason::MaxIdle(max_idle))
@@ -81,16 +123,25 @@ impl JobFactory {
 }
 
 impl QueueCore {
-    /// Lets a cluster that was just admitted create the rest of its jobs on demand.
-    pub(super) fn add_factory(&mut self, id: u32, stored: StoredFactory) {
+    /// Lets a cluster that was just admitted create the rest of its jobs on demand, except those
+    /// that are `removed_early`.
+    pub(super) fn add_factory(&mut self, id: u32, stored: StoredFactory, removed_early: &[u32]) {
         let started = self
             .jobs
             .of_cluster(id, 0)
             .filter(|(_, job)| has_started(job));
-        let started = started.map(|(key, _)| key.proc).collect();
-        self.factories
-            .by_cluster
-            .insert(id, JobFactory { stored, started });
+        let mut factory = JobFactory {
+            stored,
+            started: started.map(|(key, _)| key.proc).collect(),
+            removed_early: BTreeSet::new(),
+        };
+        if let Some(cluster) = self.clusters.get_mut(&id) {
+            for proc in removed_early {
+                factory.mark_materialized(*proc);
+                cluster.removed += 1;
+            }
+        }
+        self.factories.by_cluster.insert(id, factory);
         self.factories.due.insert(id);
     }
 
@@ -108,15 +159,17 @@ impl QueueCore {
     }
 
     /// The jobs of a cluster that are not materialized yet.
-    pub fn unmaterialized(&self, id: u32) -> std::ops::Range<u32> {
+    pub fn unmaterialized(&self, id: u32) -> UnmaterializedJobs<'_> {
+        static NONE: BTreeSet<u32> = BTreeSet::new();
         let factory_and_cluster = self
             .factories
             .by_cluster
             .get(&id)
             .zip(self.clusters.get(&id));
-        factory_and_cluster.map_or(0..0, |(factory, cluster)| {
-            factory.stored.next..cluster.total
-        })
+        let (bounds, removed) = factory_and_cluster.map_or((0..0, &NONE), |(factory, cluster)| {
+            (factory.stored.next..cluster.total, &factory.removed_early)
+        });
+        UnmaterializedJobs { bounds, removed }
     }
 
     fn factory_stop_reason(&self, id: u32) -> Option<FactoryStopReason> {
@@ -137,14 +190,15 @@ impl QueueCore {
     /// Creates all jobs for which there is room.
     pub(super) fn materialize(&mut self, now: Timestamp) {
         for id in std::mem::take(&mut self.factories.due) {
-            let first = self.unmaterialized(id).start;
+            let next = |core: &Self| core.unmaterialized(id).bounds.start;
+            let first = next(self);
             let stop = loop {
                 match self.factory_stop_reason(id) {
                     Some(stop) => break stop,
-                    None => self.materialize_next(now, id),
+                    None => self.materialize_job(now, id, next(self)),
                 }
             };
-            if self.unmaterialized(id).start > first {
+            if next(self) > first {
                 self.persist_factory(id);
             }
             // The end of any job makes room in the queue.
@@ -154,12 +208,20 @@ impl QueueCore {
         }
     }
 
-    fn materialize_next(&mut self, now: Timestamp, id: u32) {
+    /// Materializes a job that is not yet, whatever the limits. The caller must remove it at once.
+    pub(super) fn materialize_for_removal(&mut self, now: Timestamp, key: JobKey) {
+        if self.unmaterialized(key.cluster).contains(key.proc) {
+            self.materialize_job(now, key.cluster, key.proc);
+            self.persist_factory(key.cluster);
+        }
+    }
+
+    fn materialize_job(&mut self, now: Timestamp, id: u32, proc: u32) {
         let Some(factory) = self.factories.by_cluster.get_mut(&id) else {
             return;
         };
-        let (proc, edits) = (factory.stored.next, factory.stored.edits.clone());
-        factory.stored.next += 1;
+        let edits = factory.stored.edits.clone();
+        factory.mark_materialized(proc);
         let Some(cluster) = self.clusters.remove(&id) else {
             return;
         };
@@ -191,7 +253,8 @@ impl QueueCore {
         action: JobAction,
         reason: &str,
     ) -> bool {
-        let procs = self.unmaterialized(id);
+        let pending = self.unmaterialized(id);
+        let (procs, n_pending) = (pending.bounds(), pending.count());
         let factory = self.factories.by_cluster.get_mut(&id);
         let Some(factory) = factory.filter(|_| !procs.is_empty()) else {
             return false;
@@ -199,7 +262,7 @@ impl QueueCore {
         let event = match (action, factory.stored.paused) {
             (JobAction::Remove | JobAction::RemoveAs(_), _) => {
                 if let Some(cluster) = self.clusters.get_mut(&id) {
-                    cluster.removed += procs.end - procs.start;
+                    cluster.removed += n_pending;
                 }
                 self.note_failures(id, procs.clone());
                 self.out.then.push(QueueEffect::Dropped(id, procs));
@@ -256,7 +319,7 @@ impl QueueCore {
         let id = key.cluster;
         let pending = self.unmaterialized(id);
         let cluster = self.clusters.get(&id)?;
-        if !pending.contains(&key.proc) {
+        if !pending.contains(key.proc) {
             return None;
         }
         let reason = match self.factory_stop_reason(id)? {
@@ -274,7 +337,7 @@ impl QueueCore {
         let (size, priority) =
             cluster.size_and_priority(key.proc, None, self.settings.default_memory_mib);
         let mut job = BatchJob::new(size, priority, cluster.submitted);
-        let next = pending.start;
+        let next = pending.bounds.start;
         job.reason = Some(
             format!("it is not materialized yet (the next job is {id}.{next}): {reason}").into(),
         );

@@ -144,7 +144,8 @@ fn dependency_note(job: &mut JobSpec) -> Option<String> {
         || (job.spool.is_some() && spool::inputs(job).next().is_some());
     is_copied.then(|| {
         "the job does not get the results of the jobs that it waits for; to use those, submit it \
-         after `allot job wait`, or with --workdir on a shared file system"
+         after they have finished, or use a shared file system: --workdir, or over gRPC \
+         `file_transfer` NO without a `spool`"
             .to_owned()
     })
 }
@@ -192,7 +193,13 @@ pub(crate) fn submission_notes(clusters: &[ClusterSubmission]) -> Vec<String> {
             spec::PROC_PLACEHOLDER
         )
     });
+    let is_paused =
+        |it: &ClusterSubmission| job_options::of(&it.template).array_throttle == Some(0);
+    let paused = clusters.iter().any(is_paused).then(|| {
+        "no job starts while `array_throttle` is 0; raise it with an edit of the cluster".to_owned()
+    });
     own.into_iter()
+        .chain(paused)
         .chain(shared)
         .chain(custom)
         .chain(stale)

@@ -515,7 +515,10 @@ impl QueueCore {
             let n_materialized = factory.as_ref().map_or(stored.total, |f| f.next);
             self.admit_cluster(id, stored.restore(), n_materialized, &jobs, &ended);
             if let Some(factory) = factory {
-                self.add_factory(id, factory);
+                let [next, last] =
+                    [factory.next, u32::MAX].map(|proc| JobKey { cluster: id, proc });
+                let removed_early = Vec::from_iter(ended.range(next..=last).map(|it| it.0.proc));
+                self.add_factory(id, factory, &removed_early);
             }
         }
         for (name, stored) in schedules {

@@ -202,7 +202,7 @@ impl QueueCore {
             None => self.log_submission(now, id, 0..n_materialized),
         }
         if is_late {
-            self.add_factory(id, StoredFactory::default());
+            self.add_factory(id, StoredFactory::default(), &[]);
             self.persist_factory(id);
             let host = self.submit_host(id);
             self.log_cluster(now, id, JobLogEvent::ClusterSubmitted { host: &host });

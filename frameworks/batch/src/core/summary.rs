@@ -265,7 +265,11 @@ impl QueueCore {
                 n_jobs += usize::from(is_array);
             }
             let is_selected = |proc: &u32| procs.is_none_or(|procs| procs.contains(proc));
-            let indices: Vec<u32> = self.unmaterialized(id).filter(is_selected).collect();
+            let indices: Vec<u32> = self
+                .unmaterialized(id)
+                .procs()
+                .filter(is_selected)
+                .collect();
             if let Some(&proc) = indices.first() {
                 let (edits, default_mib) = (
                     self.pending_edits(id, proc),

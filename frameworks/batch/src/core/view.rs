@@ -144,8 +144,7 @@ impl QueueCore {
     /// The clusters with unfinished jobs.
     pub fn clusters(&self) -> Vec<JobClusterView> {
         let view = |(id, cluster): (&u32, &JobCluster)| {
-            let pending = self.unmaterialized(*id);
-            let unmaterialized = pending.end - pending.start;
+            let unmaterialized = self.unmaterialized(*id).count();
             let (mut idle, mut running, mut held) = (unmaterialized, 0, 0);
             let (mut first, mut last) = (None, None);
             for (key, job) in self.jobs.of_cluster(*id, 0) {

@@ -115,7 +115,7 @@ impl QueueServer {
         if let n @ 1.. = left.extract_if(.., stays).count() {
             notes.push(format!(
                 "{n} finished job(s) keep their output for `allot job fetch`; to delete it, run \
-                 `allot job rm --discard-output` with their ids"
+                 `allot job rm --discard-output` with their ids, or set `discard_output` over gRPC"
             ));
         }
         if let n @ 1.. = spools(&left).count() {

@@ -100,7 +100,8 @@ impl QueueServer {
         request: allot::SubmitJobsRequest,
     ) -> Result<Response<allot::SubmitJobsResponse>, Status> {
         // The commands describe their machine, and send each job's environment as it is meant.
-        let mut written_by_hand = request.clusters.iter().filter(|_| origin.is_none());
+        let is_by_hand = origin.is_none();
+        let mut written_by_hand = request.clusters.iter().filter(|_| is_by_hand);
         let dropped = written_by_hand.find_map(environment_note);
         let prepared = self.prepare_submission(caller, origin, request);
         let (mut request, locations) = prepared.await?;
@@ -115,8 +116,8 @@ impl QueueServer {
         let is_spooled = (request.clusters.iter()).any(|it| is_spooled_automatically(&it.template));
         let mut notes = submission_notes(&request.clusters);
         notes.extend(dropped);
-        // Only a caller that chose its spool can have forgotten an upload.
-        if !is_spooled && !spools.is_empty() {
+        // Only a caller that chose its spool, or copied a listed job's, can lack an upload.
+        if (is_by_hand || !is_spooled) && !spools.is_empty() {
             let (space, root) = (Arc::clone(&self.space), self.spool_dir.clone());
             let find = move || {
                 let mut clusters = request.clusters.iter();

@@ -54,7 +54,7 @@ impl WaitSelectionCounts {
                     counts.ended += ended;
                     counts.failed += failed;
                     remaining.extend(core.jobs_of(cluster));
-                    let pending = core.unmaterialized(cluster);
+                    let pending = core.unmaterialized(cluster).procs();
                     remaining.extend(pending.map(|proc| JobKey { cluster, proc }));
                 }
                 None => counts.clusters.push(cluster),
@@ -62,7 +62,7 @@ impl WaitSelectionCounts {
         }
         counts.whole = clusters;
         for key in BTreeSet::from_iter(selection.jobs.iter().map(JobKey::from)) {
-            if core.job(key).is_none() && !core.unmaterialized(key.cluster).contains(&key.proc) {
+            if core.job(key).is_none() && !core.unmaterialized(key.cluster).contains(key.proc) {
                 counts.jobs.push(key);
             } else if remaining.insert(key) {
                 counts.total += 1;

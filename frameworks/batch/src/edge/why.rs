@@ -221,7 +221,7 @@ impl JobDiagnosis {
         if self.n_leaving > 0 && !self.has_run_time {
             lines.push(format!(
                 "it declares no run time, and its role's longest one outlasts {} of the agents; \
-                 declare a shorter one with --time or MaxRuntime",
+                 declare a shorter one with --time, MaxRuntime, or `runtime_seconds` over gRPC",
                 self.n_leaving
             ));
         } else if self.n_leaving > 0 {

@@ -4,12 +4,13 @@
 //! - [`mod@array`]: the indices of a job array. [`dependency`]: the jobs that a cluster waits for.
 //! - [`slurm`]: a job of `sbatch`, `srun` or `salloc`. [`file_pattern`]: the names of its files.
 //! - [`nodes`]: the number and sizes of its nodes. [`mail`]: who hears of its events.
-//! - [`attributes`]: the options in a job's ad.
+//! - [`attributes`]: the options in a job's ad. `listed`: those of a listed job.
 
 pub mod array;
 pub mod attributes;
 pub mod dependency;
 pub mod file_pattern;
+pub(crate) mod listed;
 pub mod mail;
 pub mod nodes;
 pub mod slurm;

@@ -1,7 +1,10 @@
 //! Late materialization.
 
+use std::collections::BTreeSet;
+
 use allotment_batch::internal::core::{JobAction, QueueEffect, QueueInput, QueueSettings};
 use allotment_proto::internal::allot::JobSelection;
+use proptest::prelude::*;
 
 use super::edits::edit;
 use super::submitted;
@@ -67,7 +70,7 @@ fn a_factory_survives_a_restart_with_its_hold_and_its_edits() {
     remove(&mut queue, 0);
     queue.restart(directory.path(), settings());
     assert_eq!(
-        (procs(&queue), queue.core.unmaterialized(1)),
+        (procs(&queue), queue.core.unmaterialized(1).bounds()),
         (vec![], 1..4)
     );
     queue.act(JobAction::Release, &[1]);
@@ -97,4 +100,41 @@ fn a_factory_waits_for_room_in_the_queue() {
     assert_eq!(procs(&queue), [0, 1, 2]);
     remove(&mut queue, 1);
     assert_eq!(procs(&queue), [0, 2, 3]);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    /// The oracle is a ledger: each job is removed or runs, once, and the limit always holds.
+    #[test]
+    fn any_job_can_be_removed_alone(steps in prop::collection::vec((0..4u8, 0..10u32), 1..14)) {
+        let (mut queue, directory) = (ClusterQueue::start(), tempfile::tempdir().unwrap());
+        submitted(&mut queue, "max_materialize = 2\nqueue 10");
+        let mut left = BTreeSet::from_iter(0..10);
+        for (kind, proc) in steps.into_iter().chain([(0, 0); 5]) {
+            match kind {
+                0 => {
+                    for task in queue.offer(ROOM) {
+                        let job = queue.core.job_of(&task.id).unwrap();
+                        prop_assert!(left.remove(&job.proc), "{job} has run");
+                        queue.exit(&task.id, 0);
+                    }
+                }
+                1 => queue.restart(directory.path(), settings()),
+                _ => {
+                    remove(&mut queue, proc);
+                    left.remove(&proc);
+                }
+            }
+            prop_assert_eq!(procs(&queue), Vec::from_iter(left.iter().copied().take(2)));
+            let n_idle: u32 = queue.core.clusters().iter().map(|it| it.idle).sum();
+            prop_assert_eq!(n_idle as usize, left.len());
+            for proc in 0..10 {
+                let job = key(1, proc);
+                let is_shown = queue.core.show(job).or_else(|| queue.core.preview(job)).is_some();
+                prop_assert_eq!(is_shown, left.contains(&proc), "{}", job);
+            }
+        }
+        prop_assert!(queue.core.clusters().is_empty());
+    }
 }
