@@ -58,6 +58,7 @@ fn a_spooled_job_warns_of_files_that_are_missing_or_stale() {
         "a_fetch_that",
         "a_name",
         "a_rerun",
+        "the_log",
         "a_constraint",
         "an_upload",
         "overlapping",

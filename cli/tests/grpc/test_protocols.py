@@ -544,7 +544,8 @@ class JobOptions(unittest.TestCase):
         directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
         directory.chmod(0o777)
         script = {"executable": "/bin/sh", "transfer_executable": False, "initial_dir": str(directory), "numbered": True}
-        script |= {"arguments": {"items": ["-c", "echo #pRoCiD# $ALLOT_ARRAY_INDEX"]}, "output": f"{directory}/#pRoCiD#"}
+        script |= {"arguments": {"items": ["-c", "echo #pRoCiD# $ALLOT_ARRAY_INDEX; grep ^ProcId $_CONDOR_JOB_AD"]}}
+        script |= {"output": f"{directory}/#pRoCiD#"}
         variable = {"environment": {"items": [{"name": "ALLOT_ARRAY_INDEX", "value": "#pRoCiD#"}]}}
         arrays = [{"array_indices": "4,9"}, {"array_indices": "0-1", "array_throttle": 1}]
 
@@ -557,15 +558,15 @@ class JobOptions(unittest.TestCase):
                 it.unlink()
             return written
 
-        for options, more in itertools.product([{}, *arrays], [{}, variable]):
+        for options, more in [*itertools.product([{}, *arrays], [{}, variable]), ({}, {"max_running": 2}), ({}, {"max_idle": 5})]:
             cluster = self.submit({**script, **more, "options": options}, [{"count": 2}])
             listed = self.specs(cluster)[1]
             # An edit can send back what was listed.
             self.edit({"clusters": [cluster]}, {"options": listed.options, "priority": 1})
-            if options:
-                index = {"options": {"array_indices": listed.options.array_indices}}
-                self.assertRaisesRegex(grpc.RpcError, "ArrayIndices", self.edit, {"clusters": [cluster]}, index)
+            index = {"options": {"array_indices": listed.options.array_indices}}
+            self.assertRaisesRegex(grpc.RpcError, "ArrayIndices", self.edit, {"clusters": [cluster]}, index)
             last = max(run(cluster).items())
+            self.assertIn(f"ProcId = {last[0]}", last[1])
             request = self.batch.ListHistoryRequest(selection={"jobs": [{"cluster": cluster, "proc": int(last[0])}]}, whole=True)
             (ended,) = self.queue.ListHistory(request, timeout=TIMEOUT, metadata=[("allot-job-format", "2")]).jobs
             self.assertEqual((listed.hold, ended.spec.hold), (True, False))
@@ -573,6 +574,7 @@ class JobOptions(unittest.TestCase):
                 copy = {"owner": "ann", "batch_name": "", "template": template, "procs": [{"count": 1}]}
                 reply = self.queue.SubmitJobs(self.batch.SubmitJobsRequest(clusters=[copy]), timeout=TIMEOUT)
                 self.assertEqual(list(run(reply.clusters[0].cluster).items()), [last], (options, more))
+        self.assertRaisesRegex(grpc.RpcError, "another user's", self.submit, {"options": {"is_redacted": True}}, [{"count": 1}])
 
     def test_a_misspelt_policy_is_rejected(self):
         selection = {"clusters": [self.submit({}, [{"count": 1}])]}

@@ -241,16 +241,23 @@ class Warnings(SpooledJobs):
             self.assertEqual((directory / "new/deep/log").read_text().count("Job terminated"), 2)
 
         self.upload("auto1", "/far/in", b"text")
-        cluster = self.finish(directory, "cat > copy", spool="auto1", input="/far/in")
+        self.upload("auto1", "/far/more", b"text")
+        cluster = self.finish(directory, "cat > copy", spool="auto1", input="/far/in", transfer_input={"items": ["/far/more"]})
         self.say("allot", "job", "fetch", cluster)
         reply = rerun(cluster, lambda spec: setattr(spec.options, "array_throttle", 0))
-        self.assertRegex("".join(reply.notes), "`array_throttle` is 0.*/far/in is not in the spool")
+        self.assertRegex("".join(reply.notes), "`array_throttle` is 0.*/far/in is not in the spool.*/far/more")
 
     def test_a_constraint_names_the_jobs_that_it_skips(self):
         cluster = self.submit(self.new_directory(), "true", 5, hold=True, max_running=2).clusters[0].cluster
         said = self.say("condor_rm", "-constraint", f"ClusterId == {cluster} && ProcId > 0")
         self.assertIn(f"3 job(s) of cluster {cluster}", said)
         self.assertNotIn("note", self.say("condor_rm", "-constraint", f"ClusterId == {cluster}"))
+
+    def test_the_log_of_a_throttled_list_ends_with_its_cluster(self):
+        directory = self.new_directory()
+        self.say("allot", "job", "fetch", self.finish(directory, "true", 3, max_running=1, log=f"{directory}/log"))
+        events = re.findall(r"^(000|005|03[56]) ", (directory / "log").read_text(), re.MULTILINE)
+        self.assertEqual(events, ["035", *["000", "005"] * 3, "036"])
 
     def test_overlapping_fetches_bring_whole_files(self):
         for _ in range(6):

@@ -184,8 +184,8 @@ impl QueueCore {
         let mut clusters: Vec<u32> = keys.iter().map(|key| key.cluster).collect();
         clusters.dedup();
         let edited = clusters.iter().chain(&selection.clusters);
-        let templates =
-            Vec::from_iter(edited.filter_map(|id| Some(&self.clusters.get(id)?.template)));
+        let edited = edited.filter_map(|id| self.clusters.get(id));
+        let templates = Vec::from_iter(edited.map(|it| (&it.template, it.total)));
         let changes = listed::without_derived(&changes, &templates).unwrap_or(changes);
         self.check_effect(selection, &keys, &changes)
             .map_err(QueueRejection::Invalid)?;

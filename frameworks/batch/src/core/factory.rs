@@ -266,7 +266,7 @@ impl QueueCore {
                 }
                 self.note_failures(id, procs.clone());
                 self.out.then.push(QueueEffect::Dropped(id, procs));
-                self.close_if_done(now, id);
+                self.close_if_done(now, id, None);
                 return true;
             }
             (JobAction::Hold | JobAction::HoldWith(_), false) => {
@@ -306,11 +306,15 @@ impl QueueCore {
     }
 
     /// Logs the end of a cluster that has a factory, and removes the factory.
-    pub(super) fn end_factory(&mut self, now: Timestamp, id: u32) {
+    pub(super) fn end_factory(&mut self, now: Timestamp, id: u32, last: Option<u32>) {
         let is_complete = self.unmaterialized(id).is_empty();
         if let Some(factory) = self.factories.by_cluster.remove(&id) {
             let jobs = factory.stored.next;
-            self.log_cluster(now, id, JobLogEvent::ClusterRemoved { jobs, is_complete });
+            // Each spooled job has its own log, and they are downloaded in the order of their ends.
+            let is_spooled = (self.clusters.get(&id)).is_some_and(|it| it.template.spool.is_some());
+            let proc = last.filter(|_| is_spooled).unwrap_or(0);
+            let event = JobLogEvent::ClusterRemoved { jobs, is_complete };
+            self.log(now, JobKey { cluster: id, proc }, event);
         }
     }
 

@@ -729,7 +729,7 @@ impl QueueCore {
         self.lifetimes.forget(key);
         self.forget_start_time(key);
         self.note_for_factory(key);
-        self.close_if_done(now, key.cluster);
+        self.close_if_done(now, key.cluster, (!removed).then_some(key.proc));
         self.out.then.push(QueueEffect::Ended(FinishedJob {
             job: key,
             success,
@@ -739,13 +739,13 @@ impl QueueCore {
         }));
     }
 
-    /// Removes a cluster once all its jobs have ended.
-    pub(super) fn close_if_done(&mut self, now: Timestamp, id: u32) {
+    /// Removes a cluster once all its jobs have ended. `last` is the job that has just completed.
+    pub(super) fn close_if_done(&mut self, now: Timestamp, id: u32, last: Option<u32>) {
         let cluster = self.clusters.get(&id);
         if cluster.is_some_and(|job_cluster| {
             job_cluster.completed + job_cluster.failed + job_cluster.removed >= job_cluster.total
         }) {
-            self.end_factory(now, id);
+            self.end_factory(now, id, last);
             self.end_scheduled_run(id);
             self.end_dependencies(id);
             self.deferrals.forget_cluster(id);

@@ -88,7 +88,7 @@ impl QueueCore {
     pub(super) fn accept_submission(
         &mut self,
         now: Timestamp,
-        request: SubmitJobsRequest,
+        mut request: SubmitJobsRequest,
         locations: Vec<FileLocation>,
     ) -> Result<Vec<SubmittedCluster>, QueueRejection> {
         let invalid = |problem| Err(QueueRejection::Invalid(problem));
@@ -100,7 +100,8 @@ impl QueueCore {
             });
         }
         let mut n_requested = 0u64;
-        for cluster in &request.clusters {
+        for cluster in &mut request.clusters {
+            job_options::listed::drop_factory_limits(cluster);
             check_cluster(cluster).map_err(|error| QueueRejection::Invalid(error.into()))?;
             self.check_run_times(cluster)
                 .map_err(|error| QueueRejection::Invalid(error.into()))?;
@@ -497,6 +498,9 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), JobSpecError> {
         return Err(JobSpecError::InvalidOption { name: NUMBERED });
     }
     check_nodes(spec)?;
+    if job_options::of(spec).is_redacted() {
+        return Err(JobSpecError::Redacted);
+    }
     if let Some(name) = ignored_policy(spec) {
         return Err(JobSpecError::InvalidOption { name });
     }

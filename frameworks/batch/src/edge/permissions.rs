@@ -17,6 +17,8 @@ use tonic::{Request, Status};
 
 use crate::internal::core::QueueRejection;
 use crate::internal::core::job::JobKey;
+use crate::internal::job_options;
+use crate::old_form::ListingForm;
 use crate::owner;
 
 /// The metadata key in which a command states the calling Unix user.
@@ -276,16 +278,21 @@ impl QueueCaller {
 
     /// Removes the parts of job descriptions that the caller may not see. Only callers that may act
     /// on a job see its environment.
-    pub(crate) fn redact(&self, jobs: &mut [JobView], with_details: bool) {
+    pub(crate) fn redact(&self, jobs: &mut [JobView], with_details: bool, form: ListingForm) {
         for job in jobs {
             if !with_details {
                 job.spec = None;
             } else if let Some(spec) = &mut job.spec
                 && self.check_may_act_for(&job.owner).is_err()
             {
-                spec.environment = None;
-                let nodes = spec.parallel.iter_mut().flat_map(|all| &mut all.nodes);
-                nodes.for_each(|nodes| nodes.changes = None);
+                let mut is_redacted =
+                    (spec.environment.take()).is_some_and(|it| !it.items.is_empty());
+                for nodes in spec.parallel.iter_mut().flat_map(|all| &mut all.nodes) {
+                    is_redacted |= nodes.changes.take().is_some();
+                }
+                if is_redacted && form == ListingForm::Fields {
+                    job_options::of_mut(spec).is_redacted = Some(true);
+                }
             }
         }
     }

@@ -316,7 +316,7 @@ impl Batch for QueueServer {
                 listed
             })
             .await?;
-        caller.redact(&mut jobs, with_details);
+        caller.redact(&mut jobs, with_details, form);
         form.apply(&mut jobs);
         Ok(Response::new(allot::ListJobsResponse { jobs, more }))
     }
@@ -350,7 +350,7 @@ impl Batch for QueueServer {
             .iter()
             .map(|history| self.history_view(history))
             .collect();
-        caller.redact(&mut jobs, with_details);
+        caller.redact(&mut jobs, with_details, form);
         form.apply(&mut jobs);
         Ok(Response::new(allot::ListHistoryResponse {
             next_since: history.first().map(|first| first.end.sequence + 1),

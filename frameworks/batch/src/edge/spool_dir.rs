@@ -177,12 +177,13 @@ pub(super) fn store_inputs(
     Ok(())
 }
 
-/// The warning for the first input of a spooled cluster that may differ from what was meant. Blocks.
+/// The warning for the inputs of a spooled cluster that may differ from what was meant. Blocks.
 pub(super) fn input_note(
     space: &SpoolSpace,
     root: &str,
     cluster: &ClusterSubmission,
 ) -> Option<String> {
+    const NAMED_MAX: usize = 10;
     let name = cluster.template.spool.as_ref()?;
     let was_submitted = space.submitted().contains(name);
     let is_reused = was_submitted && space.uploads().contains_key(name);
@@ -199,16 +200,31 @@ pub(super) fn input_note(
         paths.extend(spool::inputs(&mut job).map(std::mem::take));
     }
     paths.retain(|path| placeholder_at(path).is_none());
-    paths.into_iter().find_map(|path| match fs::metadata(rebase_path(&stored, &path)) {
-        Ok(metadata) if metadata.is_dir() && is_reused => Some(format!(
-            "the spool was used before, so all its jobs get both the earlier and the new uploads in \
-             {path}; use a new spool name for each submission"
-        )),
-        Ok(_) => None,
-        Err(_) => Some(format!(
-            "the input {path} is not in the spool, so its job will be held; upload it with SpoolFiles"
-        )),
-    })
+    let (mut missing, mut directory) = (Vec::new(), None);
+    for path in paths {
+        match fs::metadata(rebase_path(&stored, &path)) {
+            Ok(metadata) if metadata.is_dir() => directory = directory.or(Some(path)),
+            Ok(_) => {}
+            Err(_) => missing.push(path),
+        }
+    }
+    let others = match missing.len() {
+        0 => {
+            return directory.filter(|_| is_reused).map(|path| {
+                format!(
+                    "the spool was used before, so all its jobs get both the earlier and the new \
+                     uploads in {path}; use a new spool name for each submission"
+                )
+            });
+        }
+        1 => String::new(),
+        2..=NAMED_MAX => format!(", and also {}", missing[1..].join(", ")),
+        n => format!(", and also {} more", n - 1),
+    };
+    Some(format!(
+        "the input {} is not in the spool, so its job will be held; upload it with SpoolFiles{others}",
+        missing[0]
+    ))
 }
 
 fn first_incomplete(root: PathBuf) -> Option<PathBuf> {

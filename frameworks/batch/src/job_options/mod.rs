@@ -85,7 +85,7 @@ pub(crate) fn merge(before: JobOptions, changes: JobOptions) -> JobOptions {
     }
     merged!(
         array_indices array_throttle dependencies remove_if_unsatisfiable time_limit_seconds slurm
-        node_sizing mail container_workdir project submit_host
+        node_sizing mail container_workdir project submit_host is_redacted
     )
 }
 
