@@ -545,7 +545,7 @@ class JobOptions(unittest.TestCase):
         directory.chmod(0o777)
         script = {"executable": "/bin/sh", "transfer_executable": False, "initial_dir": str(directory), "numbered": True}
         script |= {"arguments": {"items": ["-c", "echo #pRoCiD# $ALLOT_ARRAY_INDEX; grep ^ProcId $_CONDOR_JOB_AD"]}}
-        script |= {"output": f"{directory}/#pRoCiD#"}
+        script |= {"output": f"{directory}/#pRoCiD#", "job_ad": True}
         variable = {"environment": {"items": [{"name": "ALLOT_ARRAY_INDEX", "value": "#pRoCiD#"}]}}
         arrays = [{"array_indices": "4,9"}, {"array_indices": "0-1", "array_throttle": 1}]
 
