@@ -574,6 +574,10 @@ class JobOptions(unittest.TestCase):
                 copy = {"owner": "ann", "batch_name": "", "template": template, "procs": [{"count": 1}]}
                 reply = self.queue.SubmitJobs(self.batch.SubmitJobsRequest(clusters=[copy]), timeout=TIMEOUT)
                 self.assertEqual(list(run(reply.clusters[0].cluster).items()), [last], (options, more))
+        slurm = {"array_indices": "1-3", "slurm": {"tasks_per_node": [1], "submit_dir": "/"}}
+        copy = {"template": self.specs(self.submit({"options": slurm}, [{"count": 3}]))[1], "procs": [{"count": 1}]}
+        request = self.batch.SubmitJobsRequest(clusters=[{"owner": "ann", "batch_name": "", **copy}])
+        self.assertRaisesRegex(grpc.RpcError, "SLURM_ARRAY_TASK_COUNT", self.queue.SubmitJobs, request, timeout=TIMEOUT)
         self.assertRaisesRegex(grpc.RpcError, "another user's", self.submit, {"options": {"is_redacted": True}}, [{"count": 1}])
 
     def test_a_misspelt_policy_is_rejected(self):

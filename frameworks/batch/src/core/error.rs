@@ -34,8 +34,8 @@ pub enum InvalidQueueRequest {
     #[error(transparent)]
     Edit(#[from] JobEditError),
     #[error(
-        "the request changes nothing, or a part of a job that is fixed at submission; remove \
-         the job and submit it again"
+        "the request changes nothing, or a part of a job that is fixed at submission; send only \
+         the fields that you change, or remove the job and submit it again"
     )]
     NotEditable,
     #[error("the edits of job {job} would exceed {max} bytes; keep large values in files")]
@@ -99,7 +99,7 @@ pub enum JobSpecError {
     InvalidOption { name: &'static str },
     #[error(
         "this is a copy of another user's job, whose variables are hidden from you; ask its owner \
-         to submit it, or set `environment` and clear `options.is_redacted`"
+         to submit it"
     )]
     Redacted,
     #[error("{text:?} contains a NUL byte, which cannot be passed to a program")]

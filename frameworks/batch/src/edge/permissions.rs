@@ -251,7 +251,8 @@ impl QueueCaller {
         let name = name.strip_suffix(&suffix).unwrap_or(name);
         if !(1..=64).contains(&name.len()) || !name.chars().all(|c| c.is_ascii_alphanumeric()) {
             return Err(Status::invalid_argument(
-                "a spool name must be 1 to 64 letters and digits",
+                "a spool name must be 1 to 64 letters and digits; that of another user's job is not \
+                 valid for you, so upload the inputs under a name of your own",
             ));
         }
         Ok(format!("{name}{suffix}"))

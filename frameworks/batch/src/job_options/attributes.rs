@@ -143,8 +143,9 @@ pub(crate) fn advice(name: &str) -> &'static str {
     match name {
         ARRAY_INDICES => {
             "set `array_indices` in the template at submission, with one index for each job, such \
-             as 1-3,7, or the `proc` of a listed job to run it again. The jobs cannot have changes, \
-             tables, `max_running` or `max_idle`; use `array_throttle` to limit them"
+             as 1-3,7, or the `proc` of a listed job to run it again; a Slurm task then sees another \
+             SLURM_ARRAY_TASK_COUNT. The jobs cannot have changes, tables, \
+             `max_running` or `max_idle`; use `array_throttle` to limit them"
         }
         ARRAY_THROTTLE => {
             "it applies to a whole cluster, so set `array_throttle` in the template, or edit all \

@@ -14,8 +14,10 @@ pub(crate) fn make_copyable(job: &mut JobView) {
     if let Some(project) = spec.options.as_mut().and_then(|it| it.project.as_mut()) {
         project.submitted_ns = 0;
     }
-    // The copy keeps the job's number, because its ad and an `aftercorr` dependency use that.
-    if job.proc > 0 || super::of(spec).array_indices.is_some() {
+    // The copy keeps the job's number, because its ad and an `aftercorr` dependency use that. A
+    // Slurm task also sees the size of its array, so its copy keeps all indices and is rejected.
+    let is_numbered = job.proc > 0 || super::of(spec).array_indices.is_some();
+    if is_numbered && !super::is_slurm(spec) {
         super::of_mut(spec).array_indices = Some(job.proc.to_string());
     }
 }

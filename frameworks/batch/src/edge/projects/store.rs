@@ -34,7 +34,9 @@ pub(super) fn disk_error(error: io::Error) -> Status {
 }
 
 fn not_stored() -> Status {
-    Status::not_found("the project's snapshot was pruned or is damaged; submit the command again")
+    Status::not_found(
+        "the project's snapshot was pruned, is damaged or is another user's; submit the command again",
+    )
 }
 
 fn modified(path: &Path) -> i64 {
