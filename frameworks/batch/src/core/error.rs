@@ -97,11 +97,6 @@ pub enum JobSpecError {
         crate::internal::job_options::attributes::advice(name)
     )]
     InvalidOption { name: &'static str },
-    #[error(
-        "this is a copy of another user's job, whose variables are hidden from you; ask its owner \
-         to submit it"
-    )]
-    Redacted,
     #[error("{text:?} contains a NUL byte, which cannot be passed to a program")]
     NulByte { text: String },
     #[error("{field} {path:?} is not an absolute path")]

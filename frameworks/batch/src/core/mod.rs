@@ -110,7 +110,7 @@ mod slurm;
 pub mod spool;
 mod startup;
 mod stated_lines;
-mod submit;
+pub(crate) mod submit;
 pub mod submit_machine;
 pub mod summary;
 mod teams;

@@ -18,7 +18,7 @@ use super::remote_files::FileLocation;
 use super::{QueueCore, QueueRejection, QueueReply, QueueTicket};
 use super::{container, plugins};
 use crate::internal::job_options::array::{ARRAY_LEN_MAX, ArrayIndices, INDEX_VARIABLE};
-use crate::internal::job_options::attributes::{NUMBERED, OPTION_ATTRIBUTES};
+use crate::internal::job_options::attributes::{IS_REDACTED, NUMBERED, OPTION_ATTRIBUTES};
 use crate::internal::job_options::mail::MailRequest;
 use crate::internal::job_options::{self, ARRAY_INDICES, DEPENDENCIES, SLURM_JOB, SLURM_MAIL};
 use crate::internal::submit::commands::{POLICIES, PolicyCommand, policy_attributes};
@@ -430,6 +430,14 @@ fn ignored_policy(spec: &JobSpec) -> Option<&'static str> {
     })
 }
 
+/// Rejects the copy of a listed job that lacks what only its owner may see.
+pub(crate) fn check_not_redacted(spec: &JobSpec) -> Result<(), JobSpecError> {
+    match job_options::of(spec).is_redacted() {
+        true => Err(JobSpecError::InvalidOption { name: IS_REDACTED }),
+        false => Ok(()),
+    }
+}
+
 pub(super) fn check_spec(spec: &JobSpec) -> Result<(), JobSpecError> {
     const CPUS_MILLI_MAX: u64 = 1_000_000_000;
     const SIZE_MAX: u64 = 1_000_000_000_000;
@@ -498,9 +506,7 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), JobSpecError> {
         return Err(JobSpecError::InvalidOption { name: NUMBERED });
     }
     check_nodes(spec)?;
-    if job_options::of(spec).is_redacted() {
-        return Err(JobSpecError::Redacted);
-    }
+    check_not_redacted(spec)?;
     if let Some(name) = ignored_policy(spec) {
         return Err(JobSpecError::InvalidOption { name });
     }

@@ -17,7 +17,8 @@ use tonic::{Request, Status};
 
 use crate::internal::core::QueueRejection;
 use crate::internal::core::job::JobKey;
-use crate::internal::job_options;
+use crate::internal::core::submit::check_not_redacted;
+use crate::internal::{job_options, project};
 use crate::old_form::ListingForm;
 use crate::owner;
 
@@ -190,6 +191,9 @@ impl QueueCaller {
             .filter(|_| self.check_permission(Right::Operate).is_err());
         let mut last: Option<(String, Option<JobUser>)> = None;
         for cluster in &mut request.clusters {
+            // The errors about such a copy's spool or project would hide their cause.
+            check_not_redacted(&cluster.template)
+                .map_err(|error| Status::invalid_argument(error.to_string()))?;
             if let Some(name) = required_owner {
                 name.clone_into(&mut cluster.owner);
             }
@@ -291,6 +295,7 @@ impl QueueCaller {
                 for nodes in spec.parallel.iter_mut().flat_map(|all| &mut all.nodes) {
                     is_redacted |= nodes.changes.take().is_some();
                 }
+                is_redacted |= spec.spool.is_some() || project::is_in(spec);
                 if is_redacted && form == ListingForm::Fields {
                     job_options::of_mut(spec).is_redacted = Some(true);
                 }

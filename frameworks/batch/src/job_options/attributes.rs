@@ -132,7 +132,8 @@ pub(crate) static OPTION_ATTRIBUTES: [OptionAttribute; 11] = [
     },
 ];
 
-/// The fields of a job that are not options, but have [`advice`].
+/// The fields of a job that are not among those attributes, but have [`advice`].
+pub(crate) const IS_REDACTED: &str = "is_redacted";
 pub(crate) const NUMBERED: &str = "numbered";
 pub(super) const SPOOL: &str = "spool";
 pub(crate) const REQUEST_CPUS: &str = "RequestCpus";
@@ -144,7 +145,7 @@ pub(crate) fn advice(name: &str) -> &'static str {
         ARRAY_INDICES => {
             "set `array_indices` in the template at submission, with one index for each job, such \
              as 1-3,7, or the `proc` of a listed job to run it again; a Slurm task then sees another \
-             SLURM_ARRAY_TASK_COUNT. The jobs cannot have changes, tables, \
+             SLURM_ARRAY_TASK_COUNT, _MIN and _MAX. The jobs cannot have changes, tables, \
              `max_running` or `max_idle`; use `array_throttle` to limit them"
         }
         ARRAY_THROTTLE => {
@@ -169,6 +170,10 @@ pub(crate) fn advice(name: &str) -> &'static str {
         CONTAINER_WORKDIR => "set `container_workdir` only for a job with a `container`",
         TIME_LIMIT => "set `time_limit_seconds`, with 0 for no limit",
         SUBMIT_HOST => "omit `submit_host`, which the queue sets",
+        IS_REDACTED => {
+            "this is a copy of another user's job, whose variables or files are hidden from you, so \
+             ask its owner to submit it"
+        }
         SPOOL => "set it in the template, and upload the inputs of all its jobs under that name",
         NUMBERED => {
             "`#pRoCiD#` is not expanded in `initial_dir` or `output_destination`, so give each job \
