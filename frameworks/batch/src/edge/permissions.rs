@@ -352,7 +352,7 @@ pub(crate) fn restrict_to_own(
 #[cfg(test)]
 mod tests {
     use allotment_framework_sdk::security::PrincipalKind;
-    use allotment_proto::internal::allot::ClusterSubmission;
+    use allotment_proto::internal::allot::{ClusterSubmission, JobSpec, JobVariable, JobVariables};
 
     use super::*;
 
@@ -440,5 +440,37 @@ mod tests {
             alice.check_may_act_for("alice").is_ok() && alice.check_may_act_for("bob").is_err()
         );
         assert_eq!(authenticate("operate").owner_restriction().unwrap(), None);
+    }
+
+    #[test]
+    fn a_copy_of_a_job_with_hidden_parts_is_rejected() {
+        let (caller, variable) = (authenticate("run view"), JobVariable::default());
+        let with_variable = JobSpec {
+            environment: Some(JobVariables {
+                items: vec![variable],
+            }),
+            ..JobSpec::default()
+        };
+        let with_spool = JobSpec {
+            spool: Some("inputs-626f62".to_owned()),
+            ..JobSpec::default()
+        };
+        for spec in [with_variable, with_spool] {
+            let listed = |owner: &str, form| {
+                let mut jobs = [JobView {
+                    owner: owner.to_owned(),
+                    spec: Some(Box::new(spec.clone())),
+                    ..JobView::default()
+                }];
+                caller.redact(&mut jobs, true, form);
+                *jobs[0].spec.take().unwrap()
+            };
+            assert_eq!(listed("alice", ListingForm::Fields), spec);
+            assert_eq!(listed("bob", ListingForm::Policies).options, None);
+            let mut copy = submission();
+            copy.clusters[0].template = listed("bob", ListingForm::Fields);
+            let error = caller.authorize_submission(&mut copy).unwrap_err();
+            assert!(error.message().contains("hidden from you"), "{error}");
+        }
     }
 }
