@@ -87,15 +87,16 @@ fn an_agent_reports_each_loss_of_its_records_once() {
     site.add("agent");
     site.wait_for(1, "node", "registered");
     let meta = site.path("agent/meta");
-    eventually("the id is stored", || {
-        fs::read(meta.join("agent.json")).ok()
-    });
     for (damage, is_reported) in [
         (": > agent.json", true),
         (":", false),
         ("rm checkpoint/*", true),
         (":", false),
     ] {
+        // The agent is ready before it has registered, and only then does it store its id.
+        eventually("the id is stored", || {
+            (fs::read(meta.join("agent.json")).ok()).filter(|it| !it.is_empty())
+        });
         site.take("agent").kill_9();
         finish(Command::new("sh").args(["-c", damage]).current_dir(&meta)).ok();
         site.run("agent", &[]);
