@@ -129,6 +129,13 @@ pub(super) async fn run(
         let text = "specify jobs, such as 12 or 12.3, or use -constraint or -all";
         return Err(BatchClientError::Usage(text.to_owned()).into());
     }
+    let names_job = rest.iter().any(|it| matches!(parse(it), Ok((_, Some(_)))));
+    let mut pending = BTreeMap::new();
+    if tool == Tool::Remove && names_job {
+        // A user may have the right to remove jobs, but not to list them.
+        let clusters = list_clusters(&mut batch).await.into_iter().flatten();
+        pending.extend(clusters.map(|it| (it.cluster, it.total - it.unmaterialized()..it.total)));
+    }
     for word in &rest {
         let mut selection = JobSelection::default();
         let target = match parse(word) {
@@ -137,7 +144,14 @@ pub(super) async fn run(
                 ActionTarget::All(format!(" in cluster {cluster}"))
             }
             Ok((cluster, Some(proc))) => {
-                selection.jobs.push(JobId { cluster, proc });
+                // As in HTCondor, a job that is not materialized is not found.
+                if pending.get(&cluster).is_some_and(|it| it.contains(&proc)) {
+                    output.note(&format!(
+                        "if job {word} is not materialized yet, remove it with `allot job rm {word}`"
+                    ));
+                } else {
+                    selection.jobs.push(JobId { cluster, proc });
+                }
                 ActionTarget::Job(format!("{cluster}.{proc}"))
             }
             Err(_) => {
@@ -300,6 +314,16 @@ impl JobActionRun {
     }
 }
 
+async fn list_clusters(batch: &mut BatchConnection) -> tonic::Result<Vec<JobClusterView>> {
+    let request = allotment_proto::internal::allot::ListClustersRequest {};
+    Ok(batch
+        .queue()
+        .list_clusters(request)
+        .await?
+        .into_inner()
+        .clusters)
+}
+
 async fn select_matching(
     batch: &mut BatchConnection,
     output: &dyn CommandOutput,
@@ -317,12 +341,9 @@ async fn select_matching(
                 proc: job.proc,
             }));
     }
-    let request = allotment_proto::internal::allot::ListClustersRequest {};
-    let answer = batch.queue().list_clusters(request).await;
-    let clusters = answer
-        .map_err(|s| batch.call_error(&s))?
-        .into_inner()
-        .clusters;
+    let clusters = list_clusters(batch)
+        .await
+        .map_err(|s| batch.call_error(&s))?;
     let factories = clusters.iter().filter(|view| view.unmaterialized() > 0);
     let factories: BTreeSet<u32> = factories.map(|view| view.cluster).collect();
     let mut whole_clusters = BTreeSet::new();
@@ -356,7 +377,7 @@ async fn select_matching(
     for skipped in job_filter.clusters(&clusters).filter(is_skipped) {
         output.note(&format!(
             "the constraint was not applied to {} job(s) of cluster {} that are not materialized; \
-             name the whole cluster, or remove single jobs by their ids",
+             name the whole cluster, or remove single jobs with `allot job rm`",
             skipped.unmaterialized(),
             skipped.cluster
         ));
@@ -391,12 +412,9 @@ async fn select_by_owner(
     tool: Tool,
     owner: &str,
 ) -> anyhow::Result<JobSelection> {
-    let request = allotment_proto::internal::allot::ListClustersRequest {};
-    let answer = batch.queue().list_clusters(request).await;
-    let clusters = answer
-        .map_err(|s| batch.call_error(&s))?
-        .into_inner()
-        .clusters;
+    let clusters = list_clusters(batch)
+        .await
+        .map_err(|s| batch.call_error(&s))?;
     let owned = clusters.iter().filter(|cluster| cluster.owner == owner);
     let mut owned: BTreeSet<u32> = owned.map(|cluster| cluster.cluster).collect();
     if tool == Tool::Remove {
