@@ -384,8 +384,9 @@ async fn keys_are_private_bounded_and_survive_a_restart_and_a_new_ca() {
     drop((admin, alice, small));
     master.stop().await;
     let mut grep = std::process::Command::new("grep");
+    // The new CA makes the clients renew their credentials, whose drafts vanish during the search.
     let found = grep
-        .args(["-rq", &key.secret])
+        .args(["-rq", "--exclude=.*.pem*.part", &key.secret])
         .arg(directory.path())
         .status();
     assert_eq!(found.unwrap().code(), Some(1));
