@@ -123,6 +123,48 @@ async fn every_step_is_performed_also_by_an_init_that_is_reused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn each_task_prunes_a_sample_of_many_links_and_together_they_prune_all() {
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
+    let links = tempfile::tempdir().unwrap();
+    for n in 0..2600 {
+        let target = if n < 600 { "/" } else { "/nowhere" };
+        symlink(target, links.path().join(n.to_string())).unwrap();
+    }
+    let count = |target: &str| {
+        let targets = fs::read_dir(&links).unwrap();
+        let targets = targets.map(|it| fs::read_link(it.unwrap().path()).unwrap());
+        targets.filter(|it| it == Path::new(target)).count()
+    };
+    let mut ids = (0..60).map(|n| format!("task{n}"));
+    while let before @ 1.. = count("/nowhere") {
+        let id = ids.next().expect("some links are never examined");
+        let startup = Startup {
+            tmpdir_link: Some(Link {
+                path: text(links.path().join(&id)),
+                prune: Some(true),
+            }),
+            ..Default::default()
+        };
+        let mut task = with(program(&id, &["/bin/true"]), startup);
+        let environment = task
+            .command
+            .as_mut()
+            .unwrap()
+            .environment
+            .insert(Default::default());
+        environment.variables.push(mesos::environment::Variable {
+            name: "TMPDIR".to_owned(),
+            value: Some("/tmp".to_owned()),
+            ..Default::default()
+        });
+        assert_eq!(run(&mut c, task).await.0, Some(0));
+        assert!(before - count("/nowhere") <= 512);
+    }
+    assert_eq!(count("/"), 600);
+    c.agent.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failed_step_is_named_in_the_sandbox_or_on_stderr() {
     let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let home = tempfile::tempdir().unwrap();

@@ -7,6 +7,7 @@
 //! memory. In these cases it gives up, and the init starts it again with memory of its own.
 
 use std::ffi::{CStr, CString, NulError};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::{IoSlice, Write};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -28,6 +29,9 @@ use super::{borrow_fd, close_from, exit_now};
 const HEAD_LEN: usize = 256;
 /// The mode of new files, before the umask.
 const FILE_MODE: Mode = Mode::from_bits_truncate(0o666);
+/// Pruning examines at most this many links. The kernel charges the inodes on the way to each
+/// link's target to the task's memory.
+const PRUNED_MAX: usize = 512;
 
 /// The steps of one task, as C strings.
 #[derive(Debug)]
@@ -249,10 +253,25 @@ impl TmpdirLink {
             return Err(Errno::EPERM);
         }
         if self.prune {
-            let is_dangling = |name: &CStr| fstatat(&directory, name, AtFlags::empty()).is_err();
-            remove_from(&directory, is_dangling);
+            self.remove_dangling(&directory);
         }
         symlinkat(&*self.target, &directory, &*self.name)
+    }
+
+    /// Examines every n-th link. The first depends on the new link's name, so that live links
+    /// cannot hide the others from all tasks.
+    fn remove_dangling(&self, directory: &OwnedFd) {
+        let mut n_links = 0_usize;
+        for_each_entry(directory, |_| n_links += 1);
+        let stride = n_links.div_ceil(PRUNED_MAX).max(1);
+        let mut hasher = DefaultHasher::new();
+        self.name.hash(&mut hasher);
+        let mut position = hasher.finish() as usize % stride;
+        let _ = rustix::fs::seek(directory, rustix::fs::SeekFrom::Start(0));
+        remove_from(directory, |name| {
+            position += 1;
+            position.is_multiple_of(stride) && fstatat(directory, name, AtFlags::empty()).is_err()
+        });
     }
 }
 
@@ -348,15 +367,21 @@ fn write_file(directory: BorrowedFd<'_>, name: &CStr, mut content: &[u8]) -> nix
     Ok(())
 }
 
-/// Deletes the matching entries of a directory, except subdirectories.
-fn remove_from(directory: &OwnedFd, matches: impl Fn(&CStr) -> bool) {
+fn for_each_entry(directory: &OwnedFd, mut visit: impl FnMut(&CStr)) {
     let mut buffer = [MaybeUninit::uninit(); 4096];
     let mut entries = RawDir::new(directory, &mut buffer);
     while let Some(Ok(entry)) = entries.next() {
-        if matches(entry.file_name()) {
-            let _ = unlinkat(directory, entry.file_name(), UnlinkatFlags::NoRemoveDir);
-        }
+        visit(entry.file_name());
     }
+}
+
+/// Deletes the matching entries of a directory, except subdirectories.
+fn remove_from(directory: &OwnedFd, mut matches: impl FnMut(&CStr) -> bool) {
+    for_each_entry(directory, |name| {
+        if matches(name) {
+            let _ = unlinkat(directory, name, UnlinkatFlags::NoRemoveDir);
+        }
+    });
 }
 
 /// Reads the start of a file and returns its length. The last byte of `buffer` is not touched.

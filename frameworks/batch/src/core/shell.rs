@@ -20,12 +20,14 @@ pub(crate) const FAILURE_PREFIX: &str = "_condor_failed_";
 ///
 /// The sandbox's own path exceeds the 107-byte limit of Unix socket names, which breaks Python's
 /// `multiprocessing`. If the link cannot be created safely, `TMPDIR` is unchanged. One run in 256
-/// removes the links of deleted sandboxes.
+/// removes the links of deleted sandboxes. It examines at most 512, because that uses its memory.
 const SHORTEN_TMPDIR: &str = "{ _condor_links=${_CONDOR_LINK%/*}; \
     [ -d $_condor_links ] || /bin/mkdir -m 700 $_condor_links; \
     if [ -O $_condor_links ] && [ ! -L $_condor_links ]; then \
     /bin/ln -sn \"$TMPDIR\" $_CONDOR_LINK && TMPDIR=$_CONDOR_LINK; \
-    case $_CONDOR_LINK in *00) /usr/bin/find $_condor_links -maxdepth 1 -xtype l -delete;; esac; \
+    case $_CONDOR_LINK in *00) /usr/bin/find $_condor_links -maxdepth 1 -type l -print0 | \
+    /usr/bin/shuf -zn 512 | \
+    /usr/bin/xargs -0r /bin/sh -c '/usr/bin/find \"$@\" -maxdepth 0 -xtype l -delete' sh;; esac; \
     fi; } 2> /dev/null; unset _CONDOR_LINK; ";
 
 /// A missing interpreter would otherwise look like the job's own exit code 127.
@@ -177,4 +179,33 @@ pub(super) fn hold_for((step, errno): (&str, u32), spec: &JobSpec, host: &str) -
          should_transfer_files = YES (or without --workdir) if the agent does not share these files"
     );
     (code, reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::SHORTEN_TMPDIR;
+
+    #[test]
+    fn the_script_prunes_a_sample_of_the_dangling_links() {
+        for (n_links, n_left) in [(10, 0..=0), (1000, 488..=489)] {
+            let links = tempfile::tempdir().unwrap();
+            for n in 0..n_links {
+                symlink("/nowhere", links.path().join(format!("a {n}"))).unwrap();
+            }
+            let own = links.path().join("task00");
+            let mut shell = std::process::Command::new("/bin/sh");
+            shell.env("_CONDOR_LINK", &own).env("TMPDIR", "/");
+            assert!(
+                shell
+                    .args(["-c", SHORTEN_TMPDIR])
+                    .status()
+                    .unwrap()
+                    .success()
+            );
+            assert!(own.exists());
+            assert!(n_left.contains(&(links.path().read_dir().unwrap().count() - 1)));
+        }
+    }
 }
