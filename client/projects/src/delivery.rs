@@ -9,16 +9,15 @@ use std::io::{self, Read};
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
-use rustix::fs::{AtFlags, FileType, OFlags, RenameFlags, XattrFlags, renameat_with};
+use rustix::fs::{AtFlags, FileType, OFlags, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
 use crate::archive::{self, ResultHeader};
 use crate::digest::{Digest, read_chunks};
 use crate::files::{self, FileStamp, as_path};
 use crate::omission::{self, OmissionCause, TEMPORARY_PREFIX};
+use crate::result_mark;
 
-/// The extended attribute that says which task has delivered a file, and with which contents.
-const MARK: &str = "user.allot.result";
 const NOTES_MAX: usize = 10;
 /// How many names are tried for one version of a file.
 const VERSIONS_MAX: u32 = 1000;
@@ -97,7 +96,7 @@ impl ResultOrigin {
         }
     }
 
-    fn mark(&self, contents: &[u8]) -> String {
+    pub(crate) fn mark(&self, contents: &[u8]) -> String {
         format!(
             "{:.32} {} {}",
             Digest::of(contents),
@@ -106,7 +105,7 @@ impl ResultOrigin {
         )
     }
 
-    fn from_mark(mark: &[u8], contents: &[u8]) -> Option<Self> {
+    pub(crate) fn from_mark(mark: &[u8], contents: &[u8]) -> Option<Self> {
         let (submitted, label) = str::from_utf8(mark)
             .ok()?
             .split_once(' ')?
@@ -142,18 +141,17 @@ impl ResultOrigin {
 
 impl ExistingFile {
     fn read(directory: &File, name: &[u8], stamp: FileStamp) -> Self {
-        let (mut mark, mut mark_len) = ([0; 128], 0);
+        let mut origin = None;
         let contents = match stamp.kind() {
             FileType::Symlink => files::read_link(directory, name).ok(),
             FileType::RegularFile => (files::open_entry(directory, name, OFlags::RDONLY).ok())
                 .and_then(|file| {
-                    mark_len = rustix::fs::fgetxattr(&file, MARK, &mut mark[..]).unwrap_or(0);
-                    read_chunks(file, stamp.len, |_| Ok(())).ok()
+                    let contents = read_chunks(&file, stamp.len, |_| Ok(())).ok()?;
+                    origin = result_mark::read(&file, &contents);
+                    Some(contents)
                 }),
             _ => None,
         };
-        let origin =
-            (contents.as_ref()).and_then(|it| ResultOrigin::from_mark(&mark[..mark_len], it));
         Self {
             stamp,
             contents,
@@ -277,9 +275,7 @@ impl Delivery<'_> {
         }
         let mut file = files::create_entry(directory, &self.draft, header.mode | 0o400)?;
         let contents = header.copy_data(archive, &mut file)?;
-        // Without the mark, a later result goes beside this one instead of replacing it.
-        let mark = self.origin.mark(&contents);
-        let _ = rustix::fs::fsetxattr(&file, MARK, mark.as_bytes(), XattrFlags::empty());
+        result_mark::write(&file, self.origin, &contents);
         if header.base.is_some() {
             // The umask is for new files. A file system without permissions rejects this.
             let _ = rustix::fs::fchmod(&file, files::permissions(header.mode | 0o400));

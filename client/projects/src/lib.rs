@@ -8,7 +8,8 @@
 //! - The queue and the agents store the contents in [`packs`]. A [`task`] says where to get them.
 //! - An agent provides a [`checkout`], and writes its changes to an `archive`. It keeps a
 //!   project's Python environment in a [`cache`].
-//! - [`delivery`] unpacks that into the user's directory. `files` has the shared system calls.
+//! - [`delivery`] unpacks that into the user's directory, with a `result_mark` on each file.
+//!   `files` has the shared system calls.
 
 mod archive;
 pub mod cache;
@@ -27,6 +28,7 @@ mod ignore_files;
 pub mod manifest;
 pub mod omission;
 pub mod packs;
+mod result_mark;
 pub mod selection;
 pub mod snapshot;
 pub mod task;
@@ -35,6 +37,7 @@ pub mod task;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::archive::{DataChecksum, MAGIC, archive_end, file_header};
+    pub use crate::result_mark::{is_unedited_result, mark_result};
 }
 
 /// The most bytes in a project. Each running task has a copy, so larger data belongs on a volume

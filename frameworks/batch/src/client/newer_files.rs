@@ -1,5 +1,4 @@
-//! Keeps a download from destroying a file that was written after its job was submitted, by the user
-//! or by another job.
+//! Keeps a download from destroying a file that the user or another job has written.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -9,10 +8,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use allotment_files::internal::{Draft, sync_directory};
 use allotment_framework_sdk::runtime;
+use allotment_projects::delivery::ResultOrigin;
+use allotment_projects::internal::{is_unedited_result, mark_result};
 use allotment_proto::internal::allot::JobView;
 use anyhow::Context as _;
 
 use crate::internal::core::job::JobKey;
+use crate::internal::job_options;
 
 /// A download names this many files, and counts the others.
 const NOTES_MAX: usize = 10;
@@ -24,6 +26,8 @@ pub(crate) struct FetchedJob {
     submitted: Option<SystemTime>,
     ended: Option<SystemTime>,
     has_failed: bool,
+    /// Its other results follow the projects' rule, so its streams too replace only results.
+    keeps_edits: bool,
 }
 
 impl From<&JobView> for FetchedJob {
@@ -35,6 +39,9 @@ impl From<&JobView> for FetchedJob {
             submitted: time(job.submitted_at),
             ended: job.ended_at.and_then(time),
             has_failed: !job.success(),
+            keeps_edits: job.spec.as_ref().is_some_and(|spec| {
+                spec.delivery.is_some() || job_options::of(spec).project.is_some()
+            }),
         }
     }
 }
@@ -44,6 +51,8 @@ impl From<&JobView> for FetchedJob {
 struct ExistingFile {
     modified: SystemTime,
     is_empty: bool,
+    /// The job keeps edits, and this is not an unedited result.
+    is_edited: bool,
     /// It keeps its name if it has changed more than this after the job ended.
     margin: Option<Duration>,
 }
@@ -62,8 +71,8 @@ enum Placement {
 
 impl FetchedJob {
     /// As on a shared file system, the later version has the name. The other one is kept beside it,
-    /// unless it is older than the submission of a job that has succeeded. `is_equal` compares the
-    /// contents, and is called only if they matter.
+    /// unless it is not edited and older than the submission of a job that has succeeded.
+    /// `is_equal` compares the contents, and is called only if they matter.
     fn placement(self, existing: ExistingFile, is_equal: impl FnOnce() -> bool) -> Placement {
         let modified = existing.modified;
         let is_after_end = |margin| self.ended.is_some_and(|at| modified > at + margin);
@@ -73,7 +82,8 @@ impl FetchedJob {
                 false => Placement::Beside,
             };
         }
-        let is_contested = self.has_failed || self.submitted.is_some_and(|at| modified > at);
+        let is_contested =
+            self.has_failed || existing.is_edited || self.submitted.is_some_and(|at| modified > at);
         match is_contested && !existing.is_empty && !is_equal() {
             true => Placement::SetAside,
             false => Placement::Replace,
@@ -118,6 +128,7 @@ impl NewerFiles {
             Some(ExistingFile {
                 modified: metadata.modified().ok()?,
                 is_empty: metadata.len() == 0,
+                is_edited: job.keeps_edits && !is_unedited_result(target),
                 margin: self.margin.filter(|_| !self.written.contains(target)),
             })
         });
@@ -139,9 +150,10 @@ impl NewerFiles {
             Placement::SetAside => {
                 let aside = reserve_name(target, &format!("before-{key}"))?;
                 fs::rename(target, &aside)?;
-                let why = match job.has_failed {
-                    true => "although it has failed",
-                    false => "which you or another job wrote after its submission",
+                let why = match (job.has_failed, existing.is_some_and(|it| it.is_edited)) {
+                    (true, _) => "although it has failed",
+                    (_, true) => "which is not a job's unedited output",
+                    _ => "which you or another job wrote after its submission",
                 };
                 self.note(format!(
                     "job {key} replaces {name}, {why}; the earlier version is now {}",
@@ -151,6 +163,10 @@ impl NewerFiles {
         }
         if matches!(placement, Placement::Replace | Placement::SetAside) {
             self.written.insert(target.to_owned());
+        }
+        if job.keeps_edits {
+            // With the job's own origin, a result of the same name would replace the stream.
+            mark_result(draft.path(), &ResultOrigin::new(format!("{key}-stream"), 0));
         }
         let now = UNIX_EPOCH + Duration::from_nanos(runtime::now().as_nanos());
         if let Some(time) = time.filter(|it| *it < now) {
@@ -239,6 +255,8 @@ mod tests {
             (5, Some(2), "", Replace),
             (5, Some(2), "failed", SetAside),
             (5, Some(2), "failed equal", Replace),
+            (5, Some(2), "edited", SetAside),
+            (5, Some(2), "edited equal", Replace),
             (15, Some(2), "", SetAside),
             (15, Some(2), "equal", Replace),
             (15, Some(2), "empty", Replace),
@@ -257,10 +275,12 @@ mod tests {
                 submitted: Some(at(10)),
                 ended: Some(at(20)),
                 has_failed: facts.contains("failed"),
+                keeps_edits: true,
             };
             let existing = ExistingFile {
                 modified: at(modified),
                 is_empty: facts.contains("empty"),
+                is_edited: facts.contains("edited"),
                 margin: margin.map(Duration::from_secs),
             };
             let placement = job.placement(existing, || facts.contains("equal"));
