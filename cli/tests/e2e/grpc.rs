@@ -63,6 +63,9 @@ fn a_spooled_job_warns_of_files_that_are_missing_or_stale() {
         "an_upload",
         "overlapping",
         "an_input",
+        "an_edited_stream",
+        "missing_output",
+        "condor_rm_finds",
     ];
     run_cases("test_spool.py", &patterns, 1);
 }

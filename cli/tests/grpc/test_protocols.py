@@ -499,6 +499,11 @@ class JobOptions(unittest.TestCase):
         for changes, n_notes in [({"output": "same"}, 1), ({"output": "own.#pRoCiD#", "numbered": True}, 0)]:
             request = self.batch.EditJobsRequest(selection=selection, changes=changes)
             self.assertEqual(len(self.queue.EditJobs(request, timeout=TIMEOUT).notes), n_notes)
+        changes = {"priority": 1, "options": {"array_indices": "1"}}
+        for proc, n_notes in [(0, 1), (1, 0)]:
+            one = {"jobs": [{"cluster": selection["clusters"][0], "proc": proc}]}
+            request = self.batch.EditJobsRequest(selection=one, changes=changes)
+            self.assertEqual(len(self.queue.EditJobs(request, timeout=TIMEOUT).notes), n_notes)
         for field in ["executable", "initial_dir"]:
             self.assertRaisesRegex(grpc.RpcError, "a job has no", self.edit, selection, {field: ""})
 

@@ -247,6 +247,39 @@ class Warnings(SpooledJobs):
         reply = rerun(cluster, lambda spec: setattr(spec.options, "array_throttle", 0))
         self.assertRegex("".join(reply.notes), "`array_throttle` is 0.*/far/in is not in the spool.*/far/more")
 
+    def test_an_edited_stream_of_job_run_survives_the_next_run(self):
+        directory = self.new_directory()
+        output = directory / "out"
+        for text, edit, kept in [("one", "", []), ("two", "", []), ("three", "mine", ["mine"]), ("four", "", ["mine"])]:
+            if edit:
+                output.write_text(edit)
+            time.sleep(0.05)
+            cluster = self.finish(directory, f"printf {text}", output=str(output), delivery={"submitted_ns": time.time_ns()})
+            said = self.say("allot", "job", "fetch", cluster)
+            self.assertEqual(output.read_text(), text)
+            self.assertEqual([it.read_text() for it in directory.glob("out.*")], kept)
+            self.assertEqual(f"out.~before-{cluster}.0~" in said, bool(edit))
+
+    def test_missing_output_has_its_cause(self):
+        directory = self.new_directory()
+        directory.chmod(0o777)
+        fetched = self.finish(directory, "echo text > file")
+        self.say("allot", "job", "fetch", fetched)
+        held = self.submit(directory, "true", hold=True).clusters[0].cluster
+        causes = {fetched: "was fetched", held: "has not ended", self.finish(directory, "true", spool=None): "is not spooled"}
+        for cluster, cause in causes.items():
+            with self.assertRaisesRegex(grpc.RpcError, cause):
+                list(self.queue.FetchOutput(self.batch.ShowJobRequest(job={"cluster": cluster, "proc": 0}), timeout=TIMEOUT))
+
+    def test_condor_rm_finds_only_materialized_jobs(self):
+        cluster = self.submit(self.new_directory(), "true", 6, hold=True, max_running=2).clusters[0].cluster
+        self.say("allot", "job", "rm", f"{cluster}.5")
+        for proc, is_pending in [(2, True), (4, True), (5, False), (6, False)]:
+            with self.assertRaises(subprocess.CalledProcessError) as failed:
+                self.say("condor_rm", f"{cluster}.{proc}")
+            self.assertEqual("not materialized" in failed.exception.output, is_pending, proc)
+        self.assertIn("marked for removal", self.say("condor_rm", f"{cluster}.1"))
+
     def test_a_constraint_names_the_jobs_that_it_skips(self):
         cluster = self.submit(self.new_directory(), "true", 5, hold=True, max_running=2).clusters[0].cluster
         said = self.say("condor_rm", "-constraint", f"ClusterId == {cluster} && ProcId > 0")

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use allotment_classads::{AdExpression, ClassAd};
 use allotment_proto::internal::allot::{
     EditJobsRequest, JobActionRequest, JobActionResponse, JobClusterView, JobId, JobSelection,
-    JobSpec, JobVariable, JobVariables,
+    JobSpec, JobVariable, JobVariables, ListJobsRequest,
 };
 
 use super::args::{CondorArgs, OptionArity};
@@ -130,11 +130,12 @@ pub(super) async fn run(
         return Err(BatchClientError::Usage(text.to_owned()).into());
     }
     let names_job = rest.iter().any(|it| matches!(parse(it), Ok((_, Some(_)))));
-    let mut pending = BTreeMap::new();
+    let mut factories = BTreeMap::new();
     if tool == Tool::Remove && names_job {
         // A user may have the right to remove jobs, but not to list them.
         let clusters = list_clusters(&mut batch).await.into_iter().flatten();
-        pending.extend(clusters.map(|it| (it.cluster, it.total - it.unmaterialized()..it.total)));
+        let clusters = clusters.filter(|it| it.unmaterialized() > 0);
+        factories.extend(clusters.map(|it| (it.cluster, it.total)));
     }
     for word in &rest {
         let mut selection = JobSelection::default();
@@ -145,12 +146,14 @@ pub(super) async fn run(
             }
             Ok((cluster, Some(proc))) => {
                 // As in HTCondor, a job that is not materialized is not found.
-                if pending.get(&cluster).is_some_and(|it| it.contains(&proc)) {
+                selection.jobs.push(JobId { cluster, proc });
+                if factories.get(&cluster).is_some_and(|total| proc < *total)
+                    && !is_materialized(&mut batch, &selection).await?
+                {
                     output.note(&format!(
-                        "if job {word} is not materialized yet, remove it with `allot job rm {word}`"
+                        "job {word} is not materialized yet; remove it with `allot job rm {word}`"
                     ));
-                } else {
-                    selection.jobs.push(JobId { cluster, proc });
+                    selection.jobs.clear();
                 }
                 ActionTarget::Job(format!("{cluster}.{proc}"))
             }
@@ -312,6 +315,17 @@ impl JobActionRun {
         }
         output.line(&success)
     }
+}
+
+/// Whether the selected job is in the queue or has left it.
+async fn is_materialized(batch: &mut BatchConnection, job: &JobSelection) -> anyhow::Result<bool> {
+    let request = ListJobsRequest {
+        selection: Some(job.clone()),
+        ..ListJobsRequest::default()
+    };
+    let listed = batch.queue().list_jobs(request).await;
+    let listed = listed.map_err(|s| batch.call_error(&s))?.into_inner();
+    Ok(!listed.jobs.is_empty() || last_finished(batch, job.clone()).await?.is_some())
 }
 
 async fn list_clusters(batch: &mut BatchConnection) -> tonic::Result<Vec<JobClusterView>> {

@@ -174,7 +174,26 @@ impl QueueCore {
         let notes = attributes.filter_map(|it| self.attribute_note(selection, &it.name));
         let names_files = spec::program_and_files(&changes) != JobSpec::default();
         let of_files = names_files.then(|| self.file_notes(selection, &keys, &changes));
+        let notes = notes.chain(self.index_note(selection, &keys, &changes));
         notes.chain(of_files.into_iter().flatten()).collect()
+    }
+
+    /// An edit may repeat a listed job's number, but that selects no job and renumbers none.
+    fn index_note(
+        &self,
+        selection: &JobSelection,
+        keys: &BTreeSet<JobKey>,
+        changes: &JobSpec,
+    ) -> Option<String> {
+        let index = job_options::of(changes).array_indices.as_ref()?;
+        let rest = self.without_derived(selection, keys, changes)?;
+        let is_own = keys.iter().all(|key| index.parse() == Ok(key.proc));
+        (!is_own && job_options::of(&rest).array_indices.is_none()).then(|| {
+            format!(
+                "`array_indices` = {index} has no effect in an edit: the other changes apply to all \
+                 selected jobs, which keep their numbers; to edit one job, select only that"
+            )
+        })
     }
 
     fn attribute_note(&self, selection: &JobSelection, name: &str) -> Option<String> {

@@ -183,10 +183,7 @@ impl QueueCore {
         self.resolve_throttle(&keys, &mut changes);
         let mut clusters: Vec<u32> = keys.iter().map(|key| key.cluster).collect();
         clusters.dedup();
-        let edited = clusters.iter().chain(&selection.clusters);
-        let edited = edited.filter_map(|id| self.clusters.get(id));
-        let templates = Vec::from_iter(edited.map(|it| (&it.template, it.total)));
-        let changes = listed::without_derived(&changes, &templates).unwrap_or(changes);
+        let changes = (self.without_derived(selection, &keys, &changes)).unwrap_or(changes);
         self.check_effect(selection, &keys, &changes)
             .map_err(QueueRejection::Invalid)?;
         self.check_edited_run_time(&keys, &changes)
@@ -223,6 +220,21 @@ impl QueueCore {
         clusters.retain(|id| self.remote.clusters.contains(id));
         clusters.into_iter().for_each(|id| self.update_parking(id));
         Ok(QueueReply::Acted { changed, unchanged })
+    }
+
+    /// [`listed::without_derived`] for the clusters of the selected jobs, which are `keys`.
+    pub(super) fn without_derived(
+        &self,
+        selection: &JobSelection,
+        keys: &BTreeSet<JobKey>,
+        changes: &JobSpec,
+    ) -> Option<JobSpec> {
+        let mut edited = Vec::from_iter(keys.iter().map(|key| key.cluster));
+        edited.dedup();
+        let edited = edited.iter().chain(&selection.clusters);
+        let edited = edited.filter_map(|id| self.clusters.get(id));
+        let templates = Vec::from_iter(edited.map(|it| (&it.template, it.total)));
+        listed::without_derived(changes, &templates)
     }
 
     /// The attribute `ArrayThrottle` is the option if a selected cluster is an array or has a throttle.

@@ -269,12 +269,17 @@ impl QueueServer {
         let found = left.pop_if(|job| job.key == key && job.cluster.template.spool.is_some());
         let Some(HistoryJob { cluster, .. }) = found else {
             // It may have been dismissed since the caller listed it.
-            if ended.is_some_and(|job| is_spooled_automatically(&job.cluster.template)) {
+            let template = ended.as_ref().map(|job| &job.cluster.template);
+            if template.is_some_and(is_spooled_automatically) {
                 return Ok(Box::pin(tokio_stream::empty()));
             }
+            let cause = match template.map(|it| it.spool.is_some()) {
+                Some(true) => "it was removed, or its output was fetched or has expired",
+                Some(false) => "it is not spooled, so its files are where the job has written them",
+                None => "it has not ended, or is not in the history",
+            };
             return Err(Status::not_found(format!(
-                "the queue has no stored output for job {key}: it has not completed, was \
-                 removed or fetched with `allot job fetch`, or was submitted without -spool"
+                "the queue has no stored output for job {key}: {cause}"
             )));
         };
         caller.check_is_owner(&cluster.owner)?;
