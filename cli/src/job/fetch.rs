@@ -55,6 +55,8 @@ pub(super) async fn run(ctx: &CliContext, args: JobFetchArgs) -> anyhow::Result<
     let mut message = format!("fetched the output of {} job(s)", report.n_jobs);
     if let Some(n @ 1..) = n_unfinished {
         message += &format!("; {n} have not finished, so fetch again after `allot job wait`");
+    } else if report.n_jobs == 0 && n_unfinished.is_some() {
+        message += "; none waits in the cluster: it was delivered already, or there was none";
     }
     output::done(
         ctx.output,

@@ -259,6 +259,10 @@ class Warnings(SpooledJobs):
             self.assertEqual(output.read_text(), text)
             self.assertEqual([it.read_text() for it in directory.glob("out.*")], kept)
             self.assertEqual(f"out.~before-{cluster}.0~" in said, bool(edit))
+        for text in ["first failure", "second failure"]:
+            cluster = self.finish(directory, f"printf '{text}'; false", output=str(output), delivery={"submitted_ns": time.time_ns()})
+            self.say("allot", "job", "fetch", cluster)
+            self.assertEqual({it.read_text() for it in directory.glob("out*")}, {"mine", "four", text})
 
     def test_missing_output_has_its_cause(self):
         directory = self.new_directory()
@@ -267,7 +271,8 @@ class Warnings(SpooledJobs):
         self.say("allot", "job", "fetch", fetched)
         held = self.submit(directory, "true", hold=True).clusters[0].cluster
         causes = {fetched: "was fetched", held: "has not ended", self.finish(directory, "true", spool=None): "is not spooled"}
-        for cluster, cause in causes.items():
+        self.assertIn("none waits", self.say("allot", "job", "fetch", fetched))
+        for cluster, cause in [*causes.items(), (99999, "not in the history")]:
             with self.assertRaisesRegex(grpc.RpcError, cause):
                 list(self.queue.FetchOutput(self.batch.ShowJobRequest(job={"cluster": cluster, "proc": 0}), timeout=TIMEOUT))
 
@@ -279,6 +284,12 @@ class Warnings(SpooledJobs):
                 self.say("condor_rm", f"{cluster}.{proc}")
             self.assertEqual("not materialized" in failed.exception.output, is_pending, proc)
         self.assertIn("marked for removal", self.say("condor_rm", f"{cluster}.1"))
+        with self.assertRaises(subprocess.CalledProcessError) as failed:
+            self.say("condor_rm", cluster, f"{cluster}.4")
+        self.assertNotIn("not materialized", failed.exception.output)
+        with self.assertRaises(subprocess.CalledProcessError) as failed:
+            self.say("allot", "job", "rm", f"{cluster}.4")
+        self.assertIn(f"job {cluster}.4 not found", failed.exception.output)
 
     def test_a_constraint_names_the_jobs_that_it_skips(self):
         cluster = self.submit(self.new_directory(), "true", 5, hold=True, max_running=2).clusters[0].cluster

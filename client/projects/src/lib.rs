@@ -37,7 +37,7 @@ pub mod task;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::archive::{DataChecksum, MAGIC, archive_end, file_header};
-    pub use crate::result_mark::{is_unedited_result, mark_result};
+    pub use crate::result_mark::{mark_result, result_origin};
 }
 
 /// The most bytes in a project. Each running task has a copy, so larger data belongs on a volume

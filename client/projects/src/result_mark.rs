@@ -38,7 +38,7 @@ pub fn mark_result(path: &Path, origin: &ResultOrigin) {
     }
 }
 
-/// Whether a task has delivered the file, and nobody has changed it since.
-pub fn is_unedited_result(path: &Path) -> bool {
-    open_with_contents(path).is_some_and(|(file, contents)| read(&file, &contents).is_some())
+/// The task that has delivered the file, unless somebody has changed it since.
+pub fn result_origin(path: &Path) -> Option<ResultOrigin> {
+    open_with_contents(path).and_then(|(file, contents)| read(&file, &contents))
 }

@@ -266,7 +266,7 @@ impl TmpdirLink {
         let stride = n_links.div_ceil(PRUNED_MAX).max(1);
         let mut hasher = DefaultHasher::new();
         self.name.hash(&mut hasher);
-        let mut position = hasher.finish() as usize % stride;
+        let mut position = usize::try_from(hasher.finish()).unwrap_or_default() % stride;
         let _ = rustix::fs::seek(directory, rustix::fs::SeekFrom::Start(0));
         remove_from(directory, |name| {
             position += 1;

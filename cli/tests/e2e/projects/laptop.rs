@@ -182,13 +182,14 @@ fn stragglers(site: &ThreeHostCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The oracle is a shared file system, on which the last write to a file wins.
+/// The oracle is a shared file system, on which the last write to a file wins. A version that no
+/// job has written is also kept, with a note.
 fn late_fetches(site: &ThreeHostCluster) -> anyhow::Result<()> {
     let functions = r#"run() { allot job run --cpus 0.1 --stdout out "$@" >&2; }
         ended() { id=$(allot job run --cpus 0.1 --stdout out -- echo $1 | sed "s,.* ,,; s,[.],,")
             until [ "$(allot -o json job list)" = "[]" ]; do sleep 0.1; done; }"#;
     for (n, (history, expected)) in [
-        ("echo mine > out; ended old", "old"),
+        ("echo mine > out; ended old", "old mine"),
         ("ended old; ended new", "new"),
         ("ended old; a=$id; ended new; allot job fetch $a >&2", "new"),
         (
@@ -209,7 +210,8 @@ fn late_fetches(site: &ThreeHostCluster) -> anyhow::Result<()> {
     {
         let script = format!(
             "{functions}; mkdir ../late{n}; cd ../late{n}; {history}
-            allot job ${{fetch:-fetch}} 2> said >&2; echo $(cat out*) $(grep -c 'out stays' said)"
+            allot job ${{fetch:-fetch}} 2> said >&2
+            echo $(cat out*) $(grep -cE 'out stays|earlier version is now' said)"
         );
         let found = site.outside.ok(&by(USER, &script))?;
         let n_notes = expected.matches(' ').count();

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use allotment_files::internal::{Draft, sync_directory};
 use allotment_framework_sdk::runtime;
 use allotment_projects::delivery::ResultOrigin;
-use allotment_projects::internal::{is_unedited_result, mark_result};
+use allotment_projects::internal::{mark_result, result_origin};
 use allotment_proto::internal::allot::JobView;
 use anyhow::Context as _;
 
@@ -53,6 +53,8 @@ struct ExistingFile {
     is_empty: bool,
     /// The job keeps edits, and this is not an unedited result.
     is_edited: bool,
+    /// It is the unedited stream of a failed job.
+    is_from_failure: bool,
     /// It keeps its name if it has changed more than this after the job ended.
     margin: Option<Duration>,
 }
@@ -71,8 +73,8 @@ enum Placement {
 
 impl FetchedJob {
     /// As on a shared file system, the later version has the name. The other one is kept beside it,
-    /// unless it is not edited and older than the submission of a job that has succeeded.
-    /// `is_equal` compares the contents, and is called only if they matter.
+    /// unless it is older than the submission, not edited, and no better than the job's. `is_equal`
+    /// compares the contents, and is called only if they matter.
     fn placement(self, existing: ExistingFile, is_equal: impl FnOnce() -> bool) -> Placement {
         let modified = existing.modified;
         let is_after_end = |margin| self.ended.is_some_and(|at| modified > at + margin);
@@ -82,8 +84,9 @@ impl FetchedJob {
                 false => Placement::Beside,
             };
         }
+        let is_better = self.has_failed && !existing.is_from_failure;
         let is_contested =
-            self.has_failed || existing.is_edited || self.submitted.is_some_and(|at| modified > at);
+            is_better || existing.is_edited || self.submitted.is_some_and(|at| modified > at);
         match is_contested && !existing.is_empty && !is_equal() {
             true => Placement::SetAside,
             false => Placement::Replace,
@@ -125,10 +128,12 @@ impl NewerFiles {
     ) -> io::Result<()> {
         let (key, name) = (job.key, target.display());
         let existing = target.metadata().ok().and_then(|metadata| {
+            let origin = job.keeps_edits.then(|| result_origin(target)).flatten();
             Some(ExistingFile {
                 modified: metadata.modified().ok()?,
                 is_empty: metadata.len() == 0,
-                is_edited: job.keeps_edits && !is_unedited_result(target),
+                is_edited: job.keeps_edits && origin.is_none(),
+                is_from_failure: origin == Some(stream_origin(true)),
                 margin: self.margin.filter(|_| !self.written.contains(target)),
             })
         });
@@ -165,8 +170,7 @@ impl NewerFiles {
             self.written.insert(target.to_owned());
         }
         if job.keeps_edits {
-            // With the job's own origin, a result of the same name would replace the stream.
-            mark_result(draft.path(), &ResultOrigin::new(format!("{key}-stream"), 0));
+            mark_result(draft.path(), &stream_origin(job.has_failed));
         }
         let now = UNIX_EPOCH + Duration::from_nanos(runtime::now().as_nanos());
         if let Some(time) = time.filter(|it| *it < now) {
@@ -220,6 +224,12 @@ impl NewerFiles {
     }
 }
 
+/// The mark of a stream. With its job's own origin, a result of the same name would replace it.
+fn stream_origin(has_failed: bool) -> ResultOrigin {
+    let label = if has_failed { "failure" } else { "success" };
+    ResultOrigin::new(label.to_owned(), 0)
+}
+
 /// Creates `PATH.~TAG~`, with as many more tildes as it takes to be a new file.
 fn reserve_name(path: &Path, tag: &str) -> io::Result<PathBuf> {
     let mut name = path.with_added_extension(format!("~{tag}~"));
@@ -255,6 +265,7 @@ mod tests {
             (5, Some(2), "", Replace),
             (5, Some(2), "failed", SetAside),
             (5, Some(2), "failed equal", Replace),
+            (5, Some(2), "failed again", Replace),
             (5, Some(2), "edited", SetAside),
             (5, Some(2), "edited equal", Replace),
             (15, Some(2), "", SetAside),
@@ -281,6 +292,7 @@ mod tests {
                 modified: at(modified),
                 is_empty: facts.contains("empty"),
                 is_edited: facts.contains("edited"),
+                is_from_failure: facts.contains("again"),
                 margin: margin.map(Duration::from_secs),
             };
             let placement = job.placement(existing, || facts.contains("equal"));

@@ -162,6 +162,9 @@ pub(super) async fn run(
                 ActionTarget::All(format!(" of user \"{word}\""))
             }
         };
+        for removed in &selection.clusters {
+            factories.remove(removed);
+        }
         act.apply(&mut batch, output, selection, &target).await?;
     }
     Ok(act.exit_code())

@@ -65,7 +65,7 @@ impl QueueCore {
                 }
                 if !is_removal {
                     return Err(QueueRejection::NoJob(format!(
-                        "{key} (until it is materialized, select its whole cluster)"
+                        "{key}; it is not materialized yet, so select its whole cluster"
                     )));
                 }
             }
@@ -286,4 +286,11 @@ impl QueueCore {
             }
         }
     }
+}
+
+/// The text of [`QueueRejection::NoJob`].
+pub(super) fn not_found(job: &str) -> String {
+    let usual = (job, "see `allot job list` and `allot job history`");
+    let (job, advice) = job.split_once("; ").unwrap_or(usual);
+    format!("unfinished job {job} not found, so nothing has changed; {advice}")
 }

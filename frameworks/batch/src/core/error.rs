@@ -34,7 +34,8 @@ pub enum InvalidQueueRequest {
     #[error(transparent)]
     Edit(#[from] JobEditError),
     #[error(
-        "the request changes nothing, or a part of a job that is fixed at submission; send only \
+        "the request changes nothing, or has a field that is fixed at submission, even with its \
+         present value, such as hold, user, spool, file_transfer or transfer_executable; send only \
          the fields that you change, or remove the job and submit it again"
     )]
     NotEditable,
@@ -92,10 +93,7 @@ pub enum JobSpecError {
     CommandTooLong { len: usize, max: usize },
     #[error("a parallel job has {n_nodes} nodes, or an empty node group; request 1 to {NODES_MAX}")]
     InvalidNodeCount { n_nodes: u64 },
-    #[error(
-        "the option {name} is malformed, or cannot be set here; {}",
-        crate::internal::job_options::attributes::advice(name)
-    )]
+    #[error("{}", crate::internal::job_options::attributes::rejection(name))]
     InvalidOption { name: &'static str },
     #[error("{text:?} contains a NUL byte, which cannot be passed to a program")]
     NulByte { text: String },

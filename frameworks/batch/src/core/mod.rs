@@ -449,8 +449,8 @@ pub enum QueueRejection {
     /// The cluster already exists.
     #[error("cluster {0} was already submitted; see `allot job list {0}`")]
     Exists(u32),
-    /// No such job.
-    #[error("unfinished job {0} not found; see `allot job list` and `allot job history`")]
+    /// No such job. Other advice than the usual follows its name after a semicolon.
+    #[error("{}", actions::not_found(.0))]
     NoJob(String),
     /// The queue is full.
     #[error(

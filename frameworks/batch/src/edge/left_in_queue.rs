@@ -273,10 +273,16 @@ impl QueueServer {
             if template.is_some_and(is_spooled_automatically) {
                 return Ok(Box::pin(tokio_stream::empty()));
             }
+            let is_unfinished = move |core: &QueueCore| {
+                core.job(key).is_some() || core.unmaterialized(key.cluster).contains(key.proc)
+            };
             let cause = match template.map(|it| it.spool.is_some()) {
                 Some(true) => "it was removed, or its output was fetched or has expired",
                 Some(false) => "it is not spooled, so its files are where the job has written them",
-                None => "it has not ended, or is not in the history",
+                None if self.inspect(is_unfinished).await? => {
+                    "it has not ended; wait for it with WaitJobs or `allot job wait`"
+                }
+                None => "it was not in the history; see `allot job history`",
             };
             return Err(Status::not_found(format!(
                 "the queue has no stored output for job {key}: {cause}"

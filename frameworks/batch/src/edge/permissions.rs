@@ -334,17 +334,12 @@ pub(crate) fn restrict_to_own(
         caller.check_permission(Right::Operate)?;
     }
     // An unknown cluster could belong to another user by the time of the action.
-    let jobs = selection.jobs.iter().map(|job| job.cluster);
-    let unknown = selection
-        .clusters
-        .iter()
-        .copied()
-        .chain(jobs)
-        .find(|cluster| owned.binary_search(cluster).is_err());
-    match unknown {
-        Some(cluster) => Err(Status::not_found(
-            QueueRejection::NoJob(cluster.to_string()).to_string(),
-        )),
+    let is_unknown = |cluster: &u32| owned.binary_search(cluster).is_err();
+    let cluster = selection.clusters.iter().find(|id| is_unknown(id));
+    let job = selection.jobs.iter().find(|job| is_unknown(&job.cluster));
+    let job = job.map(|it| JobKey::from(it).to_string());
+    match cluster.map(u32::to_string).or(job) {
+        Some(name) => Err(Status::not_found(QueueRejection::NoJob(name).to_string())),
         None => Ok(selection),
     }
 }

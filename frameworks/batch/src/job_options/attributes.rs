@@ -139,8 +139,21 @@ pub(super) const SPOOL: &str = "spool";
 pub(crate) const REQUEST_CPUS: &str = "RequestCpus";
 pub(crate) const REQUIREMENTS: &str = "Requirements";
 
+/// Why the option with this name is rejected, and what to do.
+pub(crate) fn rejection(name: &str) -> String {
+    let advice = advice(name);
+    match name {
+        IS_REDACTED => advice.to_owned(),
+        ARRAY_INDICES => format!(
+            "the option {name} is malformed, does not match the number of jobs, or cannot be set \
+             here; {advice}"
+        ),
+        _ => format!("the option {name} is malformed, or cannot be set here; {advice}"),
+    }
+}
+
 /// How to set the option with this name.
-pub(crate) fn advice(name: &str) -> &'static str {
+fn advice(name: &str) -> &'static str {
     match name {
         ARRAY_INDICES => {
             "set `array_indices` in the template at submission, with one index for each job, such \
@@ -171,8 +184,8 @@ pub(crate) fn advice(name: &str) -> &'static str {
         TIME_LIMIT => "set `time_limit_seconds`, with 0 for no limit",
         SUBMIT_HOST => "omit `submit_host`, which the queue sets",
         IS_REDACTED => {
-            "this is a copy of another user's job, whose variables or files are hidden from you, so \
-             ask its owner to submit it"
+            "this is a copy of another user's job, whose variables, spool or project are hidden \
+             from you, so ask its owner to submit it"
         }
         SPOOL => "set it in the template, and upload the inputs of all its jobs under that name",
         NUMBERED => {
