@@ -24,5 +24,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for name in ["JobExit", "JobFile", "JobOutput", "JobRecord", "JobSpec"] {
         config.type_attribute(full_name(name), "#[non_exhaustive]");
     }
-    Ok(config.compile_fds(protox::compile(files, ["proto"])?)?)
+    config.compile_fds(protox::compile(files, ["proto"])?)?;
+    // The released structs are not exhaustive, so they can gain fields that only this crate sees.
+    let generated = std::path::Path::new(&std::env::var("OUT_DIR")?).join("allot.functions.rs");
+    let mut code = std::fs::read_to_string(&generated)?;
+    for field in ["base", "skipped"] {
+        code = code.replace(&format!("pub {field}:"), &format!("pub(crate) {field}:"));
+    }
+    Ok(std::fs::write(generated, code)?)
 }

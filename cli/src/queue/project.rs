@@ -1,14 +1,16 @@
 //! Sends a command's project to the queue, for `allot run`, `allot job run` and `allot map`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io::IsTerminal as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use allotment_batch::internal::client::projects::upload;
 use allotment_projects::choice::{ProjectChoice, ProjectRequest};
 use allotment_projects::command::NamedPaths;
 use allotment_projects::format_size;
+use allotment_projects::internal::followed_links;
 use allotment_projects::omission::OmissionCause;
 use allotment_projects::selection::{ProjectError, Selection};
 use allotment_projects::snapshot::Snapshot;
@@ -23,7 +25,7 @@ use crate::output::{self, LaunchProgress};
 /// How often a project is read if its files change while it is sent.
 const ATTEMPTS: u32 = 3;
 /// How many of the omitted paths the summary names.
-const OMITTED_MAX: usize = 4;
+const OMITTED_MAX: usize = 20;
 /// The queue keeps a snapshot for a day.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -139,6 +141,15 @@ pub(crate) struct SentProject {
     pub(crate) grant: ProjectGrant,
     /// When its files were listed.
     pub(crate) submitted_ns: u64,
+    /// The links that it has as directories, through which results go back.
+    pub(crate) followed: BTreeSet<PathBuf>,
+}
+
+impl SentProject {
+    /// Whether its summary names something that was left out.
+    pub(crate) fn has_omissions(&self) -> bool {
+        !group_omitted(&self.snapshot.omitted).is_empty()
+    }
 }
 
 /// Sends a command's project, if it has one. A command that may work without one gets a note
@@ -180,6 +191,7 @@ async fn send_once(
     else {
         return Ok(None);
     };
+    let followed = followed_links(&selection).clone();
     let snapshot = take_snapshot(selection)?;
     let (mut progress, mut sent_len) = (LaunchProgress::default(), 0);
     let mut on_progress = |len| {
@@ -197,6 +209,7 @@ async fn send_once(
         snapshot,
         grant,
         submitted_ns,
+        followed,
     }))
 }
 
@@ -208,17 +221,45 @@ fn summary(snapshot: &Snapshot, sent_len: u64) -> String {
         format_size(snapshot.manifest.total_len()),
         format_size(sent_len)
     );
-    let mut omitted = Vec::from_iter(&snapshot.omitted);
-    omitted.retain(|(_, cause)| **cause != OmissionCause::Internal);
-    omitted.sort_by_key(|(path, cause)| (**cause, path.iter().count()));
-    for (n, (path, cause)) in omitted.iter().take(OMITTED_MAX).enumerate() {
+    let omitted = group_omitted(&snapshot.omitted);
+    for (n, (cause, name)) in omitted.iter().take(OMITTED_MAX).enumerate() {
         let separator = if n == 0 { "; left out" } else { "," };
-        line += &format!("{separator} {} ({cause})", path.display());
+        line += &format!("{separator} {name} ({cause})");
     }
     if omitted.len() > OMITTED_MAX {
         line += " and more; see `allot project show`";
     }
+    if !omitted.is_empty() {
+        line += "; a line `!PATH` in .allotignore sends one";
+    }
     line
+}
+
+/// Names the omitted paths. Several with one cause share the name of their directory at the top, or
+/// else of their extension.
+fn group_omitted(omitted: &BTreeMap<PathBuf, OmissionCause>) -> Vec<(OmissionCause, String)> {
+    const NAMED_MAX: usize = 3;
+    let mut groups = BTreeMap::<_, Vec<&Path>>::new();
+    for (path, cause) in omitted
+        .iter()
+        .filter(|(_, it)| **it != OmissionCause::Internal)
+    {
+        let group = match (path.iter().count(), path.extension()) {
+            (2.., _) => format!("in {}/", path.iter().next().unwrap_or_default().display()),
+            (_, Some(extension)) => format!("like *.{}", extension.display()),
+            _ => path.display().to_string(),
+        };
+        groups.entry((*cause, group)).or_default().push(path);
+    }
+    let names = groups
+        .into_iter()
+        .flat_map(|((cause, group), paths)| match paths.len() {
+            ..=NAMED_MAX => {
+                Vec::from_iter(paths.iter().map(|it| (cause, it.display().to_string())))
+            }
+            n => vec![(cause, format!("{n} {group}"))],
+        });
+    names.collect()
 }
 
 /// Keeps a snapshot stored while this process waits or starts workers, which the queue cannot see.

@@ -7,8 +7,9 @@ use std::time::Duration;
 use allotment_batch::internal::project::ProjectResults;
 use allotment_framework_sdk::sandbox::{SandboxesError, Window};
 use allotment_framework_sdk::{Sandboxes, Update};
-use allotment_projects::delivery::{ResultOrigin, deliver};
+use allotment_projects::delivery::ResultOrigin;
 use allotment_projects::format_size;
+use allotment_projects::internal::ResultDirectory;
 use allotment_projects::task::{PROJECT_DIRECTORY, RESULTS_FILE};
 use allotment_types::{AgentId, FrameworkId, TaskId};
 use anyhow::{Context as _, bail};
@@ -51,11 +52,12 @@ pub(super) async fn fetch(
             root.display()
         )
     };
-    let directory = File::open(root).with_context(failed)?;
+    let mut directory = ResultDirectory::new(&File::open(root).with_context(failed)?)?;
+    directory.followed.clone_from(&project.followed);
     let origin = ResultOrigin::new(format!("run{}", std::process::id()), project.submitted_ns);
     let (sender, pieces) = mpsc::channel(PIECES_MAX);
     let mut archive = PieceReader(pieces, Bytes::new());
-    let delivery = tokio::task::spawn_blocking(move || deliver(&mut archive, &directory, &origin));
+    let delivery = tokio::task::spawn_blocking(move || directory.unpack(&mut archive, &origin));
     let downloaded = download(
         &Sandboxes::new(&ctx.masters)?,
         (agent, framework, task),

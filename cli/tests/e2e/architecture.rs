@@ -343,7 +343,6 @@ fn only_one_module_replaces_files() {
         "agent/ingress/src/access_log.rs: write",
         "framework-sdk/src/runtime/replication/writer.rs: make_durable",
         "frameworks/batch/src/edge/output_files.rs: commit",
-        "frameworks/functions/src/map/download.rs: begin",
     ];
     let (root, mut found) = (root(), Vec::new());
     let manifest = page("Cargo.toml");

@@ -9,7 +9,6 @@ use std::io::{self, Read, Write};
 use prost::Message as _;
 use rustix::fs::FileType;
 
-use crate::digest::read_chunks;
 use crate::files::is_enclosed;
 
 /// The start of an archive.
@@ -19,23 +18,26 @@ const HEADER_LEN_MAX: u32 = 64 << 10;
 
 /// Something that a task has created, changed or deleted.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct ResultHeader {
+pub struct ResultHeader {
     #[prost(bytes = "vec", tag = "1")]
-    pub(crate) path: Vec<u8>,
+    pub path: Vec<u8>,
     /// Its type and permissions, or 0 if it was deleted.
     #[prost(uint32, tag = "2")]
-    pub(crate) mode: u32,
+    pub mode: u32,
     #[prost(uint64, tag = "3")]
-    pub(crate) len: u64,
+    pub len: u64,
     /// A link's target.
     #[prost(bytes = "vec", tag = "4")]
-    pub(crate) target: Vec<u8>,
+    pub target: Vec<u8>,
     /// Its contents in the manifest, if it was there.
     #[prost(bytes = "vec", optional, tag = "5")]
-    pub(crate) base: Option<Vec<u8>>,
+    pub base: Option<Vec<u8>>,
     /// Why it does not come back.
     #[prost(string, optional, tag = "6")]
-    pub(crate) skipped: Option<String>,
+    pub skipped: Option<String>,
+    /// A resumed program may look for its newest file.
+    #[prost(int64, tag = "7")]
+    pub modified_ns: i64,
 }
 
 fn damaged() -> io::Error {
@@ -145,19 +147,43 @@ impl ResultHeader {
             .map(Some)
             .ok_or_else(damaged)
     }
+}
 
-    /// Copies and checks the data that follows this header, and returns the digests of its chunks.
-    pub(crate) fn copy_data(
-        &self,
-        archive: &mut dyn Read,
-        to: &mut dyn Write,
-    ) -> io::Result<Vec<u8>> {
-        let mut checksum = crc32fast::Hasher::new();
-        let digests = read_chunks(&mut *archive, self.len, |chunk| {
-            checksum.update(chunk);
-            to.write_all(chunk)
-        })?;
-        let is_intact = read_number(archive)? == checksum.finalize();
-        is_intact.then_some(digests).ok_or_else(damaged)
+/// The data that follows a header. Reading its last byte fails if it is damaged.
+pub(crate) struct EntryData<'a> {
+    archive: &'a mut dyn Read,
+    left: u64,
+    checksum: crc32fast::Hasher,
+}
+
+impl<'a> EntryData<'a> {
+    pub(crate) fn new(archive: &'a mut dyn Read, len: u64) -> io::Result<Self> {
+        let mut data = Self {
+            archive,
+            left: len,
+            checksum: crc32fast::Hasher::new(),
+        };
+        data.check_at_end().map(|()| data)
+    }
+
+    fn check_at_end(&mut self) -> io::Result<()> {
+        let is_damaged =
+            self.left == 0 && read_number(self.archive)? != self.checksum.clone().finalize();
+        if is_damaged { Err(damaged()) } else { Ok(()) }
+    }
+}
+
+impl Read for EntryData<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.left == 0 || buffer.is_empty() {
+            return Ok(0);
+        }
+        let len = (&mut self.archive).take(self.left).read(buffer)?;
+        if len == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        self.checksum.update(&buffer[..len]);
+        self.left -= len as u64;
+        self.check_at_end().map(|()| len)
     }
 }

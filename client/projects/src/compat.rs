@@ -1,7 +1,8 @@
-//! Released items that read an agent's features from the attribute `allot.platform` alone.
+//! Released items that the product no longer uses. They convert and delegate.
 
 use allotment_proto::internal::{features, platform};
 
+/// Reads only the attribute `allot.platform`.
 fn has_feature(text: Option<&str>, feature: &str) -> bool {
     features::is_offered(feature, text.map(|text| (platform::ATTRIBUTE, text)))
 }
@@ -29,5 +30,64 @@ pub(crate) mod cache {
     /// Whether an agent with this [`crate::task::PLATFORM_ATTRIBUTE`] provides caches.
     pub fn is_supported_by(platform: Option<&str>) -> bool {
         has_feature(platform, features::USER_CACHES)
+    }
+}
+
+pub(crate) mod delivery {
+    use std::fs::File;
+    use std::io::Read;
+    use std::path::PathBuf;
+
+    use crate::delivery::{DeliveryError, ResultOrigin};
+    use crate::internal::{ResultDirectory, ResultNote};
+
+    /// How the user's directory differs from what the task has left.
+    #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+    #[non_exhaustive]
+    pub enum DeliveryNote {
+        #[error("{} stays, because it is not the version that the command got; the command's version is {}", .0.display(), .1.display())]
+        Conflict(PathBuf, PathBuf),
+        #[error("the command deleted its copy of {}, and yours stays", .0.display())]
+        NotDeleted(PathBuf),
+        #[error("{} does not come back ({})", .0.display(), .1)]
+        Skipped(PathBuf, String),
+        #[error("there are {0} more notes like these")]
+        More(usize),
+    }
+
+    /// What a delivery has done.
+    #[derive(Debug, Default)]
+    #[non_exhaustive]
+    pub struct DeliveryReport {
+        pub n_files: u64,
+        pub len: u64,
+        pub notes: Vec<DeliveryNote>,
+    }
+
+    /// Unpacks an archive into the directory `root`, durably. An empty input has no results.
+    ///
+    /// # Errors
+    /// The archive is damaged, or a file cannot be written.
+    pub fn deliver(
+        archive: &mut dyn Read,
+        root: &File,
+        origin: &ResultOrigin,
+    ) -> Result<DeliveryReport, DeliveryError> {
+        let report = ResultDirectory::new(root)?.unpack(archive, origin)?;
+        let notes = report.notes.into_iter().filter_map(|note| match note {
+            ResultNote::Conflict(path, other)
+            | ResultNote::Failed(path, other)
+            | ResultNote::Hidden(path, other)
+            | ResultNote::Blocked(path, other) => Some(DeliveryNote::Conflict(path, other)),
+            ResultNote::NotDeleted(path) => Some(DeliveryNote::NotDeleted(path)),
+            ResultNote::Skipped(path, cause) => Some(DeliveryNote::Skipped(path, cause)),
+            ResultNote::More(n) => Some(DeliveryNote::More(n)),
+            ResultNote::Replaced { .. } => None,
+        });
+        Ok(DeliveryReport {
+            n_files: report.n_files,
+            len: report.len,
+            notes: notes.collect(),
+        })
     }
 }

@@ -126,3 +126,53 @@ pub(crate) fn list(directory: &File) -> io::Result<impl Iterator<Item = io::Resu
     let names = entries.map(|entry| Ok(entry?.file_name().to_bytes().to_owned()));
     Ok(names.filter(|name: &io::Result<Vec<u8>>| !matches!(name.as_deref(), Ok(b"." | b".."))))
 }
+
+/// Deletes a directory's entry with everything in it.
+pub(crate) fn remove_tree(parent: &File, name: &[u8]) -> io::Result<()> {
+    let mut directories = vec![name.to_owned()];
+    let mut n_listed = 0;
+    while let Some(path) = directories.get(n_listed).cloned() {
+        let directory = open_directory(parent, &path)?;
+        for name in list(&directory)? {
+            let name = name?;
+            match rustix::fs::unlinkat(&directory, &*name, AtFlags::empty()) {
+                Err(rustix::io::Errno::ISDIR) => directories.push(join(&path, &name)),
+                removed => removed?,
+            }
+        }
+        n_listed += 1;
+    }
+    directories
+        .iter()
+        .rev()
+        .try_for_each(|it| remove_directory(parent, it))
+}
+
+/// Deletes an empty directory below `root`.
+pub(crate) fn remove_directory(root: &File, path: &[u8]) -> io::Result<()> {
+    let (parent, name) = split(path);
+    let parent = open_directory(root, parent)?;
+    Ok(rustix::fs::unlinkat(parent, name, AtFlags::REMOVEDIR)?)
+}
+
+/// Whether a path has failed to open because one of its directories is missing or something else.
+pub(crate) fn is_no_directory(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    matches!(
+        Errno::from_io_error(error),
+        Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP)
+    )
+}
+
+/// Sets a file's times to the present.
+pub(crate) fn touch(file: &File) -> io::Result<()> {
+    let now = rustix::fs::Timespec {
+        tv_sec: 0,
+        tv_nsec: rustix::fs::UTIME_NOW,
+    };
+    let times = rustix::fs::Timestamps {
+        last_access: now,
+        last_modification: now,
+    };
+    Ok(rustix::fs::futimens(file, &times)?)
+}

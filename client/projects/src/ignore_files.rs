@@ -1,95 +1,211 @@
 //! The patterns of `.gitignore` and `.allotignore` that apply to a directory.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use ignore::Match;
-use ignore::gitignore::{Gitignore, GitignoreBuilder, gitconfig_excludes_path};
+use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
+use crate::git::GitRepository;
 use crate::selection::ProjectError;
 
+const OWN_FILE: &str = ".allotignore";
+
 /// What the patterns say about a path.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum IgnoreVerdict {
+    #[default]
     Included,
+    /// `.allotignore` excludes it.
+    Excluded,
+    /// Git ignores it. If it is a directory, Git may still track files in it.
     Ignored,
     /// `.allotignore` includes it by its name, which also overrides the built-in rules. A wildcard
     /// could do that by accident.
     Forced,
 }
 
+/// One `.allotignore`.
+#[derive(Debug)]
+struct OwnPatterns {
+    all: Gitignore,
+    /// Its lines without `!`.
+    excluding: Gitignore,
+    /// Its lines with `!` as absolute paths, which may have wildcards.
+    included: Vec<PathBuf>,
+}
+
 /// Each list has the outermost file first.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct IgnoreFiles {
-    own: Vec<Rc<Gitignore>>,
+    own: Vec<Rc<OwnPatterns>>,
     git: Vec<Rc<Gitignore>>,
+    repository: Option<Rc<GitRepository>>,
+    /// The verdict of the directory, which holds for the entries that `.allotignore` does not name.
+    inherited: IgnoreVerdict,
 }
 
 impl IgnoreFiles {
-    /// The files above `root`, up to the top of its Git repository.
-    pub(crate) fn above(root: &Path) -> Result<Self, ProjectError> {
-        let mut files = Self::default();
-        let Some(top) = root.ancestors().find(|it| it.join(".git").exists()) else {
-            return Ok(files);
-        };
-        let excludes = gitconfig_excludes_path().into_iter();
-        for path in excludes.chain([top.join(".git/info/exclude")]) {
-            files.git.extend(read(top, &path)?);
-        }
-        let below = Vec::from_iter(root.ancestors().take_while(|it| *it != top));
-        for directory in below.into_iter().rev() {
-            files = files.entering(directory.parent().unwrap_or(top))?;
+    /// The rules for the entries of `directory`, from the top of its Git repository downwards.
+    pub(crate) fn of(directory: &Path) -> Result<Self, ProjectError> {
+        let top = directory.ancestors().find(|it| it.join(".git").exists());
+        let top = top.unwrap_or(directory);
+        let mut rules = Self::default().entering(top, IgnoreVerdict::Included)?;
+        let below = Vec::from_iter(directory.ancestors().take_while(|it| *it != top));
+        for next in below.into_iter().rev() {
+            let verdict = rules.verdict(next, true);
             // An ignored directory is no part of the repository, whose `*` would leave it empty.
-            if files.verdict(directory, true) == IgnoreVerdict::Ignored {
-                return Ok(Self::default());
+            if matches!(verdict, IgnoreVerdict::Excluded | IgnoreVerdict::Ignored) {
+                return Self::default().entering(directory, IgnoreVerdict::Included);
             }
+            rules = rules.entering(next, verdict)?;
         }
-        Ok(files)
+        Ok(rules)
     }
 
-    /// Adds the files in `directory`.
-    pub(crate) fn entering(mut self, directory: &Path) -> Result<Self, ProjectError> {
-        (self.own).extend(read(directory, &directory.join(".allotignore"))?);
-        (self.git).extend(read(directory, &directory.join(".gitignore"))?);
+    /// Whether an `.allotignore` above this path includes it by its name.
+    pub(crate) fn forces(root: &Path, path: &Path, is_directory: bool) -> bool {
+        let top = root.ancestors().find(|it| it.join(".git").exists());
+        let above = path.ancestors().skip(1);
+        let above = above.take_while(|it| it.starts_with(top.unwrap_or(root)));
+        let mut own = Vec::from_iter(above.filter_map(|it| OwnPatterns::read(it).ok()?));
+        own.reverse();
+        let rules = Self {
+            own,
+            ..Self::default()
+        };
+        rules.verdict(path, is_directory) == IgnoreVerdict::Forced
+    }
+
+    /// The rules for the entries of a directory that has this verdict.
+    pub(crate) fn entering(
+        mut self,
+        directory: &Path,
+        verdict: IgnoreVerdict,
+    ) -> Result<Self, ProjectError> {
+        let is_excluded = |it: &Rc<OwnPatterns>| it.excluding.matched(directory, true).is_ignore();
+        self.inherited = match verdict {
+            // After `/*`, the line `!/src` only undoes that one, and Git's patterns still apply.
+            IgnoreVerdict::Forced if self.own.iter().any(is_excluded) => IgnoreVerdict::Included,
+            IgnoreVerdict::Included if self.inherited == IgnoreVerdict::Forced => self.inherited,
+            _ => verdict,
+        };
+        self.own.extend(OwnPatterns::read(directory)?);
+        if let Some(repository) = GitRepository::at(directory) {
+            // A submodule has only its own patterns.
+            if self.is_tracked(directory) {
+                self.git.clear();
+                if self.inherited == IgnoreVerdict::Ignored {
+                    self.inherited = IgnoreVerdict::Included;
+                }
+            }
+            for path in repository.exclude_files() {
+                self.git.extend(git_patterns(directory, &path)?);
+            }
+            self.repository = Some(Rc::new(repository));
+        }
+        (self.git).extend(git_patterns(directory, &directory.join(".gitignore"))?);
         Ok(self)
     }
 
     pub(crate) fn verdict(&self, path: &Path, is_directory: bool) -> IgnoreVerdict {
-        let own = self.own.iter().rev().map(|it| (it, true));
-        for (file, is_own) in own.chain(self.git.iter().rev().map(|it| (it, false))) {
-            match file.matched(path, is_directory) {
+        for file in self.own.iter().rev() {
+            match file.all.matched(path, is_directory) {
                 Match::None => {}
-                Match::Ignore(_) => return IgnoreVerdict::Ignored,
-                Match::Whitelist(glob) if is_own && !glob.original().contains('*') => {
-                    return IgnoreVerdict::Forced;
+                Match::Ignore(_) => return IgnoreVerdict::Excluded,
+                Match::Whitelist(glob) if glob.original().contains('*') => {
+                    return IgnoreVerdict::Included;
                 }
-                Match::Whitelist(_) => break,
+                Match::Whitelist(_) => return IgnoreVerdict::Forced,
             }
         }
-        IgnoreVerdict::Included
+        let is_ignored = match self.inherited {
+            IgnoreVerdict::Excluded => return IgnoreVerdict::Excluded,
+            IgnoreVerdict::Forced => false,
+            IgnoreVerdict::Ignored => true,
+            IgnoreVerdict::Included => (self.git.iter().rev())
+                .map(|it| it.matched(path, is_directory))
+                .find(|it| !it.is_none())
+                .is_some_and(|it| it.is_ignore()),
+        };
+        match is_ignored && (is_directory || !self.is_tracked(path)) {
+            true => IgnoreVerdict::Ignored,
+            false => IgnoreVerdict::Included,
+        }
+    }
+
+    fn is_tracked(&self, path: &Path) -> bool {
+        self.repository.as_ref().is_some_and(|it| it.tracks(path))
+    }
+
+    /// Whether something is sent from a directory that this verdict leaves out.
+    pub(crate) fn has_exception_below(&self, directory: &Path, verdict: IgnoreVerdict) -> bool {
+        let mut included = self.own.iter().flat_map(|it| &it.included);
+        included.any(|it| it.parent().is_some_and(|it| it.starts_with(directory)))
+            || verdict == IgnoreVerdict::Ignored && self.is_tracked(directory)
     }
 }
 
-/// Reads the patterns for `directory`. The library's own reader would not accept UTF-16.
-fn read(directory: &Path, path: &Path) -> Result<Option<Rc<Gitignore>>, ProjectError> {
+impl OwnPatterns {
+    fn read(directory: &Path) -> Result<Option<Rc<Self>>, ProjectError> {
+        let path = directory.join(OWN_FILE);
+        let Some(text) = read(&path)? else {
+            return Ok(None);
+        };
+        let lines = text.split(['\r', '\n']);
+        let included = lines.clone().filter_map(|it| it.strip_prefix('!'));
+        let included = included.map(|it| directory.join(it.trim_end().trim_start_matches('/')));
+        Ok(Some(Rc::new(Self {
+            included: included.collect(),
+            excluding: compile(
+                directory,
+                &path,
+                lines.clone().filter(|it| !it.starts_with('!')),
+            )?,
+            all: compile(directory, &path, lines)?,
+        })))
+    }
+}
+
+fn git_patterns(directory: &Path, path: &Path) -> Result<Option<Rc<Gitignore>>, ProjectError> {
+    let patterns = read(path)?.map(|text| compile(directory, path, text.split(['\r', '\n'])));
+    Ok(patterns.transpose()?.map(Rc::new))
+}
+
+fn invalid(
+    path: &Path,
+    error: impl Into<Box<dyn std::error::Error + Send + Sync>>,
+) -> ProjectError {
+    ProjectError::IgnoreFile {
+        path: path.to_owned(),
+        error: error.into(),
+    }
+}
+
+/// The library's own reader would not accept UTF-16.
+fn read(path: &Path) -> Result<Option<String>, ProjectError> {
     if !path.is_file() {
         return Ok(None);
     }
-    let invalid = |error: Box<dyn std::error::Error + Send + Sync>| ProjectError::IgnoreFile {
-        path: path.to_owned(),
-        error,
-    };
-    let bytes = std::fs::read(path).map_err(|it| invalid(it.into()))?;
+    let bytes = std::fs::read(path).map_err(|it| invalid(path, it))?;
     let text = allotment_types::text::decode_with_comments(&bytes, "#");
+    Ok(Some(text.map_err(|it| invalid(path, it))?.into_owned()))
+}
+
+/// The patterns for `directory` in these lines of the file at `path`.
+fn compile<'a>(
+    directory: &Path,
+    path: &Path,
+    lines: impl Iterator<Item = &'a str>,
+) -> Result<Gitignore, ProjectError> {
     let mut builder = GitignoreBuilder::new(directory);
-    for line in text.map_err(|it| invalid(it.into()))?.split(['\r', '\n']) {
+    for line in lines {
         // Git has no alternatives in braces, and an invalid pattern of its own matches nothing.
         let line = line.replace("\\{", "{").replace("\\}", "}");
         let added = builder.add_line(None, &line.replace('{', "\\{").replace('}', "\\}"));
-        if path.ends_with(".allotignore") {
-            added.map_err(|it| invalid(it.into()))?;
+        if path.ends_with(OWN_FILE) {
+            added.map_err(|it| invalid(path, it))?;
         }
     }
-    let patterns = builder.build().map_err(|it| invalid(it.into()))?;
-    Ok(Some(Rc::new(patterns)))
+    builder.build().map_err(|it| invalid(path, it))
 }

@@ -4,12 +4,16 @@
 //!
 //! - On the user's machine, [`command`] finds the files that it names, and [`choice`] decides what
 //!   goes with it. [`selection`] lists the files, without the [`omission`]s and what `ignore_files`
-//!   exclude. [`snapshot`] reads them into a [`manifest`] of [`digest`]s.
+//!   exclude, with the help of `git` and within the limits of `size`. [`snapshot`] reads them into a
+//!   [`manifest`] of [`digest`]s, and `named_files` those of one input of a map.
 //! - The queue and the agents store the contents in [`packs`]. A [`task`] says where to get them.
-//! - An agent provides a [`checkout`], and writes its changes to an `archive`. It keeps a
-//!   project's Python environment in a [`cache`].
-//! - [`delivery`] unpacks that into the user's directory, with a `result_mark` on each file.
-//!   `files` has the shared system calls.
+//! - A `tracked` directory shows what a command has changed. An agent's is a [`checkout`], whose
+//!   changes go into an `archive`, from which a job can `resume`.
+//!   The agent keeps a project's Python environment in a [`cache`].
+//! - `results` writes the changes into the user's directory, with a `result_mark` of their
+//!   [`delivery`], and with `notes`. `replaced` keeps earlier results.
+//!
+//! `files` has the shared system calls.
 
 mod archive;
 pub mod cache;
@@ -18,26 +22,39 @@ pub mod choice;
 pub mod command;
 #[cfg_attr(
     clippy,
-    deprecated = "only for released programs; use `Offer::has_feature`"
+    deprecated = "only for released programs; use `Offer::has_feature` or `internal`"
 )]
 mod compat;
 pub mod delivery;
 pub mod digest;
 mod files;
+mod git;
 mod ignore_files;
 pub mod manifest;
+mod named_files;
+mod notes;
 pub mod omission;
 pub mod packs;
+mod replaced;
 mod result_mark;
+mod results;
+mod resume;
 pub mod selection;
+mod size;
 pub mod snapshot;
 pub mod task;
+mod tracked;
 
 /// For Allotment's own crates. It is not offered, and may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::archive::{DataChecksum, MAGIC, archive_end, file_header};
+    pub use crate::archive::{DataChecksum, MAGIC, ResultHeader, archive_end, file_header};
+    pub use crate::named_files::{ENTRY_LEN, NamedFile, NamedFiles, followed_links};
+    pub use crate::notes::{ResultNote, ResultReport};
     pub use crate::result_mark::{mark_result, result_origin};
+    pub use crate::results::{ResultDelivery, ResultDirectory};
+    pub use crate::resume::{RESUMED_FILE, resume};
+    pub use crate::tracked::{FileVersion, TrackedTree, WHOLE, contents_of, open_result};
 }
 
 /// The most bytes in a project. Each running task has a copy, so larger data belongs on a volume

@@ -3,26 +3,42 @@
 use std::fmt;
 use std::fs::File;
 
-use crate::files::FileStamp;
+use crate::files::{self, FileStamp};
 
 /// Our own temporary files start with this.
 pub(crate) const TEMPORARY_PREFIX: &str = ".allot-";
 
-const SECRET_NAMES: [&str; 14] = [
+/// The last names of the paths at which common tools keep credentials.
+const SECRET_PATHS: [&str; 29] = [
     ".aws",
+    ".azure",
+    ".boto",
+    ".cargo/credentials.toml",
+    ".config/gcloud",
+    ".docker/config.json",
+    ".dockercfg",
     ".envrc",
     ".git-credentials",
     ".gnupg",
     ".kube",
+    ".my.cnf",
     ".netrc",
+    ".npmrc",
     ".pgpass",
     ".pypirc",
+    ".s3cfg",
     ".ssh",
+    ".streamlit/secrets.toml",
+    ".vault-token",
+    "application_default_credentials.json",
     "credentials.pem",
+    "huggingface/token",
     "id_dsa",
     "id_ecdsa",
     "id_ed25519",
     "id_rsa",
+    "kaggle.json",
+    "rclone.conf",
 ];
 const SECRET_SUFFIXES: [&str; 6] = [".env", ".jks", ".key", ".p12", ".pfx", ".ppk"];
 
@@ -65,9 +81,11 @@ pub(crate) fn is_internal(name: &[u8]) -> bool {
         || name.starts_with(b".") && name.ends_with(b".part")
 }
 
-pub(crate) fn has_secret_name(name: &[u8]) -> bool {
+pub(crate) fn has_secret_name(path: &[u8]) -> bool {
+    let name = files::split(path).1;
+    let is_at = |end: &&str| matches!(path.strip_suffix(end.as_bytes()), Some([] | [.., b'/']));
     let is_template = matches!(name, b".env.example" | b".env.sample" | b".env.template");
-    SECRET_NAMES.iter().any(|it| it.as_bytes() == name)
+    SECRET_PATHS.iter().any(is_at)
         || SECRET_SUFFIXES
             .iter()
             .any(|it| name.ends_with(it.as_bytes()))

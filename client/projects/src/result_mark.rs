@@ -24,6 +24,16 @@ pub(crate) fn read(file: &File, contents: &[u8]) -> Option<ResultOrigin> {
     ResultOrigin::from_mark(&mark[..len], contents)
 }
 
+/// Marks a directory that has results in it or below it.
+pub(crate) fn write_on_directory(directory: &File) {
+    let _ = rustix::fs::fsetxattr(directory, ATTRIBUTE, b"", XattrFlags::CREATE);
+}
+
+/// Whether this file has been a result, or this directory has had one.
+pub(crate) fn is_on(path: &Path) -> bool {
+    rustix::fs::lgetxattr(path, ATTRIBUTE, &mut [0; 0][..]).is_ok()
+}
+
 fn open_with_contents(path: &Path) -> Option<(File, Vec<u8>)> {
     let len = path.metadata().ok().filter(|it| it.is_file())?.len();
     let file = File::open(path).ok()?;

@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
+use std::io;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
-use std::{fmt, io};
 
 use rustix::fs::FileType;
 
@@ -13,10 +13,16 @@ use crate::files::{self, FileStamp, as_path};
 use crate::ignore_files::{IgnoreFiles, IgnoreVerdict};
 use crate::manifest::ManifestError;
 use crate::omission::{self, OmissionCause};
-use crate::{ENTRIES_MAX, PROJECT_LEN_MAX, format_size};
+pub use crate::size::ExcessiveSize;
+use crate::{ENTRIES_MAX, PROJECT_LEN_MAX, result_mark};
 
-/// How many files and directories an error names.
-const LARGEST_MAX: usize = 3;
+/// An earlier result that Git ignores is sent if it has at most this size, so that a program finds
+/// its logs and counters, but a model is not uploaded for each run.
+const RESULT_LEN_MAX: u64 = 1 << 20;
+/// The newest of them are sent, up to this size together.
+const RESULTS_LEN_MAX: u64 = 16 << 20;
+/// At most this many entries of ignored directories are examined for them.
+const RESULT_ENTRIES_MAX: usize = 10_000;
 
 /// Why there is no snapshot of a directory.
 #[derive(Debug, thiserror::Error)]
@@ -37,42 +43,20 @@ pub enum ProjectError {
     Manifest(#[from] ManifestError),
 }
 
-/// A directory that exceeds a limit, and what contributes most to that.
-#[derive(Debug)]
-pub struct ExcessiveSize {
-    root: PathBuf,
-    /// `None` if there are too many files to add them up.
-    len: Option<u64>,
-    files: Vec<(PathBuf, u64)>,
-    /// Directories at the top, with their bytes, or without `len` their numbers of files.
-    directories: Vec<(PathBuf, u64)>,
-}
-
-impl fmt::Display for ExcessiveSize {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (root, limit) = (self.root.display(), PROJECT_LEN_MAX >> 20);
-        match self.len.map(format_size) {
-            Some(size) => write!(f, "{root} has {size}, and a project's limit is {limit} MiB")?,
-            None => write!(f, "{root} has more than a project's {ENTRIES_MAX} files")?,
-        }
-        let file =
-            |(path, len): &(PathBuf, u64)| format!("{} ({})", path.display(), format_size(*len));
-        let directory = |(path, n): &(PathBuf, u64)| match self.len {
-            Some(_) => format!("{}/ ({})", path.display(), format_size(*n)),
-            None => format!("{}/ ({n} files or more)", path.display()),
-        };
-        let all = (self.files.iter().map(file)).chain(self.directories.iter().map(directory));
-        write!(f, "; the largest are {}", Vec::from_iter(all).join(", "))
-    }
-}
-
 #[derive(Debug, Clone)]
 pub(crate) struct SelectedEntry {
     pub(crate) stamp: FileStamp,
     /// Empty unless it is a link.
     pub(crate) target: Vec<u8>,
-    /// It is sent even if it has a private key.
-    pub(crate) is_forced: bool,
+}
+
+impl From<FileStamp> for SelectedEntry {
+    fn from(stamp: FileStamp) -> Self {
+        Self {
+            stamp,
+            target: Vec::new(),
+        }
+    }
 }
 
 /// The files that a snapshot will have.
@@ -81,6 +65,30 @@ pub struct Selection {
     pub(crate) root: PathBuf,
     pub(crate) entries: BTreeMap<Vec<u8>, SelectedEntry>,
     pub(crate) omitted: BTreeMap<PathBuf, OmissionCause>,
+    /// The links that are sent as the directories that they lead to.
+    pub(crate) followed: BTreeSet<PathBuf>,
+}
+
+/// The state of a listing.
+#[derive(Default)]
+struct Listing {
+    /// The directories that are still to be listed, with the rules above each and their verdict.
+    pending: Vec<(Vec<u8>, IgnoreFiles, IgnoreVerdict)>,
+    /// The small earlier results that Git ignores.
+    results: Vec<(Vec<u8>, FileStamp)>,
+    /// The entries of the directories that are listed only for such results.
+    n_examined: usize,
+}
+
+impl Listing {
+    /// Whether an ignored directory may have earlier results, and is small enough to be listed.
+    fn examines(&mut self, directory: &Path) -> bool {
+        let room = RESULT_ENTRIES_MAX - self.n_examined;
+        let n_entries = result_mark::is_on(directory).then(|| directory.read_dir().ok());
+        let n_entries = n_entries.flatten().map(|it| it.take(room + 1).count());
+        let n_entries = n_entries.filter(|n| *n <= room && !directory.join(".git").exists());
+        n_entries.inspect(|n| self.n_examined += n).is_some()
+    }
 }
 
 impl Selection {
@@ -90,23 +98,26 @@ impl Selection {
     /// # Errors
     /// The directory or an ignore file cannot be read, or the files exceed a limit.
     pub fn all(root: &Path, named: &BTreeSet<PathBuf>) -> Result<Self, ProjectError> {
-        let mut selection = Self::empty(root);
-        let mut pending = vec![(Vec::new(), IgnoreFiles::above(root)?)];
-        while let Some((directory, rules)) = pending.pop() {
+        let (mut selection, mut listing) = (Self::empty(root), Listing::default());
+        let listed = selection.add_contents(&[], &IgnoreFiles::of(root)?, &mut listing);
+        let path = root.to_owned();
+        listed.map_err(|error| ProjectError::Read { path, error })?;
+        while let Some((directory, rules, verdict)) = listing.pending.pop()
+            && selection.entries.len() <= ENTRIES_MAX
+        {
             let path = root.join(as_path(&directory));
-            let rules = rules.entering(&path)?;
-            match selection.add_contents(&directory, &rules) {
-                Ok(below) => pending.extend(below.into_iter().map(|it| (it, rules.clone()))),
-                Err(error) if is_denied_or_gone(&error) && !directory.is_empty() => {
+            let rules = rules.entering(&path, verdict)?;
+            match selection.add_contents(&directory, &rules, &mut listing) {
+                Ok(()) => {}
+                Err(error) if is_denied_or_gone(&error) => {
                     selection.omit(&directory, OmissionCause::Unreadable);
                 }
                 Err(error) => return Err(ProjectError::Read { path, error }),
             }
-            if selection.entries.len() > ENTRIES_MAX {
-                break;
-            }
         }
-        selection.with_named(named)
+        let mut selection = selection.with_named(named)?;
+        selection.add_results(listing.results);
+        Ok(selection)
     }
 
     /// Only the `named` files. A named directory is empty.
@@ -117,21 +128,27 @@ impl Selection {
         Self::empty(root).with_named(named)
     }
 
-    fn empty(root: &Path) -> Self {
+    pub(crate) fn empty(root: &Path) -> Self {
         Self {
             root: root.to_owned(),
             entries: BTreeMap::new(),
             omitted: BTreeMap::new(),
+            followed: BTreeSet::new(),
         }
     }
 
-    fn omit(&mut self, path: &[u8], cause: OmissionCause) {
+    pub(crate) fn omit(&mut self, path: &[u8], cause: OmissionCause) {
         self.omitted.insert(as_path(path).to_owned(), cause);
     }
 
-    /// Adds the entries of one directory, and returns those that must be listed in turn.
-    fn add_contents(&mut self, directory: &[u8], rules: &IgnoreFiles) -> io::Result<Vec<Vec<u8>>> {
-        let (parent, mut below) = (File::open(self.root.join(as_path(directory)))?, Vec::new());
+    /// Adds the entries of one directory.
+    fn add_contents(
+        &mut self,
+        directory: &[u8],
+        rules: &IgnoreFiles,
+        listing: &mut Listing,
+    ) -> io::Result<()> {
+        let parent = File::open(self.root.join(as_path(directory)))?;
         for name in files::list(&parent)? {
             let name = name?;
             let Some(mut stamp) = FileStamp::at(&parent, &name)? else {
@@ -144,38 +161,70 @@ impl Selection {
             if leads_outside && let Ok(target) = rustix::fs::stat(&absolute) {
                 stamp = target.into();
             }
+            if omission::is_internal(&name) {
+                self.omit(&path, OmissionCause::Internal);
+                continue;
+            }
             let is_directory = stamp.kind().is_dir();
             let verdict = rules.verdict(&absolute, is_directory);
             let is_forced = verdict == IgnoreVerdict::Forced;
-            let cause = match built_in_cause(&parent, &name, stamp, is_forced) {
-                None if verdict == IgnoreVerdict::Ignored => Some(OmissionCause::Ignored),
+            let is_ignored = matches!(verdict, IgnoreVerdict::Ignored | IgnoreVerdict::Excluded);
+            // The other version of a conflict has a name that ends with a tilde.
+            let may_be_result =
+                verdict == IgnoreVerdict::Ignored && link.is_none() && !name.ends_with(b"~");
+            let has_exception = || is_directory && rules.has_exception_below(&absolute, verdict);
+            let cause = match built_in_cause(&parent, &path, stamp, || is_forced) {
+                Some(cause) => Some(cause),
                 None if leads_outside && (!is_forced || stamp.kind().is_symlink()) => {
-                    Some(OmissionCause::OutsideLink)
+                    Some(match is_ignored {
+                        true => OmissionCause::Ignored,
+                        false => OmissionCause::OutsideLink,
+                    })
                 }
-                cause => cause,
+                None if !is_ignored || has_exception() => None,
+                None if is_directory && may_be_result && listing.examines(&absolute) => None,
+                None => {
+                    let is_small = stamp.kind().is_file() && stamp.len <= RESULT_LEN_MAX;
+                    if may_be_result && is_small && result_mark::is_on(&absolute) {
+                        listing.results.push((path.clone(), stamp));
+                    }
+                    Some(OmissionCause::Ignored)
+                }
             };
             match cause {
                 Some(cause) => self.omit(&path, cause),
-                None if is_directory => below.push(path.clone()),
+                None if is_directory => {
+                    (self.followed).extend(leads_outside.then(|| as_path(&path).to_owned()));
+                    listing.pending.push((path.clone(), rules.clone(), verdict));
+                }
                 None => {}
             }
             // An ignored directory is sent empty, because programs expect the one for their output.
             if cause.is_none_or(|it| it == OmissionCause::Ignored && is_directory) {
                 let target = link.flatten().unwrap_or_default();
-                self.entries.insert(
-                    path,
-                    SelectedEntry {
-                        stamp,
-                        target,
-                        is_forced,
-                    },
-                );
+                self.entries.insert(path, SelectedEntry { stamp, target });
             }
             if self.entries.len() > ENTRIES_MAX {
                 break;
             }
         }
-        Ok(below)
+        Ok(())
+    }
+
+    /// Adds the newest of these earlier results, as far as the project has room for them.
+    fn add_results(&mut self, mut results: Vec<(Vec<u8>, FileStamp)>) {
+        let files = self.entries.values().filter(|it| it.stamp.kind().is_file());
+        let len: u64 = files.map(|it| it.stamp.len).sum();
+        let mut room = RESULTS_LEN_MAX.min(PROJECT_LEN_MAX.saturating_sub(len));
+        results.sort_by_key(|(_, stamp)| Reverse((stamp.modified_ns, stamp.inode)));
+        results.truncate(RESULT_ENTRIES_MAX.min(ENTRIES_MAX.saturating_sub(self.entries.len())));
+        for (path, stamp) in results {
+            if let Some(left) = room.checked_sub(stamp.len) {
+                room = left;
+                self.omitted.remove(as_path(&path));
+                self.entries.entry(path).or_insert_with(|| stamp.into());
+            }
+        }
     }
 
     /// A link's target as a relative path, unless it leaves the project. There it would mean a file
@@ -205,86 +254,77 @@ impl Selection {
     }
 
     /// Adds a path and the directories above it.
-    fn add_named(&mut self, named: &Path) -> io::Result<()> {
+    pub(crate) fn add_named(&mut self, named: &Path) -> io::Result<()> {
         let mut path = Vec::new();
         for name in named.iter().map(|it| it.as_bytes()) {
             let parent = File::open(self.root.join(as_path(&path)))?;
             path = files::join(&path, name);
             if let Some(known) = self.entries.get(&path) {
                 if !known.stamp.kind().is_symlink() {
+                    if FileStamp::at(&parent, name)?.is_some_and(|it| it.kind().is_symlink()) {
+                        self.followed.insert(as_path(&path).to_owned());
+                    }
                     continue;
                 }
                 let real = self.root.join(named).canonicalize()?;
                 let inside = real.strip_prefix(&self.root).ok().filter(|it| *it != named);
                 return inside.map_or(Ok(()), |it| self.add_named(it));
             }
-            let stamp = FileStamp::from(rustix::fs::stat(self.root.join(as_path(&path)))?);
-            if let Some(cause) = built_in_cause(&parent, name, stamp, false) {
-                self.omit(&path, cause);
+            if self.add_entry(&parent, &path)?.is_none() {
                 break;
             }
-            if stamp.kind().is_file() {
-                self.omitted.remove(as_path(&path));
-            }
-            let (target, is_forced) = (Vec::new(), false);
-            self.entries.insert(
-                path.clone(),
-                SelectedEntry {
-                    stamp,
-                    target,
-                    is_forced,
-                },
-            );
         }
         Ok(())
     }
 
-    fn check_size(&self) -> Result<(), ProjectError> {
-        let files = self
-            .entries
-            .iter()
-            .filter(|(_, it)| it.stamp.kind().is_file());
-        let files = files.map(|(path, it)| (path.as_slice(), it.stamp.len));
-        let len = files
-            .clone()
-            .fold(0, |sum, (_, len)| len.saturating_add(sum));
-        let len = (self.entries.len() <= ENTRIES_MAX).then_some(len);
-        if len.is_some_and(|it| it <= PROJECT_LEN_MAX) {
-            return Ok(());
-        }
-        let mut directories = BTreeMap::<&[u8], u64>::new();
-        for (path, file_len) in files.clone().filter(|(path, _)| path.contains(&b'/')) {
-            let top = files::names(path).next().unwrap_or_default();
-            let sum = directories.entry(top).or_default();
-            *sum = sum.saturating_add(len.map_or(1, |_| file_len));
-        }
-        let largest = |mut all: Vec<(&[u8], u64)>| {
-            all.sort_by_key(|(_, n)| Reverse(*n));
-            let first = all.into_iter().take(LARGEST_MAX);
-            Vec::from_iter(first.map(|(path, n)| (as_path(path).to_owned(), n)))
+    /// Adds an entry of `parent` whatever the patterns say, and follows it if it is a link. Returns
+    /// its stamp, unless a built-in rule leaves it out.
+    pub(crate) fn add_entry(
+        &mut self,
+        parent: &File,
+        path: &[u8],
+    ) -> io::Result<Option<FileStamp>> {
+        let absolute = self.root.join(as_path(path));
+        let own = FileStamp::at(parent, files::split(path).1)?.ok_or(io::ErrorKind::NotFound)?;
+        let stamp = match own.kind().is_symlink() {
+            true => rustix::fs::stat(&absolute)?.into(),
+            false => own,
         };
-        Err(ProjectError::TooLarge(Box::new(ExcessiveSize {
-            root: self.root.clone(),
-            len,
-            files: largest(files.collect()),
-            directories: largest(directories.into_iter().collect()),
-        })))
+        let is_forced = || IgnoreFiles::forces(&self.root, &absolute, stamp.kind().is_dir());
+        if let Some(cause) = built_in_cause(parent, path, stamp, is_forced) {
+            self.omit(path, cause);
+            return Ok(None);
+        }
+        if stamp.kind().is_file() {
+            self.omitted.remove(as_path(path));
+        } else if own.kind().is_symlink() {
+            self.followed.insert(as_path(path).to_owned());
+        }
+        self.entries.insert(path.to_owned(), stamp.into());
+        Ok(Some(stamp))
     }
 }
 
+/// `is_forced` is called only if it matters, because it may read files.
 fn built_in_cause(
     parent: &File,
-    name: &[u8],
+    path: &[u8],
     stamp: FileStamp,
-    is_forced: bool,
+    is_forced: impl FnOnce() -> bool,
 ) -> Option<OmissionCause> {
-    match stamp.kind() {
-        _ if omission::is_internal(name) => Some(OmissionCause::Internal),
-        _ if !is_forced && omission::has_secret_name(name) => Some(OmissionCause::Secret),
-        FileType::Directory if !is_forced => omission::of_directory(parent, name),
-        FileType::Directory | FileType::RegularFile | FileType::Symlink => None,
-        _ => Some(OmissionCause::SpecialFile),
-    }
+    let name = files::split(path).1;
+    let cause = match stamp.kind() {
+        _ if omission::is_internal(name) => return Some(OmissionCause::Internal),
+        FileType::Directory | FileType::RegularFile | FileType::Symlink
+            if omission::has_secret_name(path) =>
+        {
+            Some(OmissionCause::Secret)
+        }
+        FileType::Directory => omission::of_directory(parent, name),
+        FileType::RegularFile | FileType::Symlink => None,
+        _ => return Some(OmissionCause::SpecialFile),
+    };
+    cause.filter(|_| !is_forced())
 }
 
 /// Whether the command could not have read the file on this machine either.

@@ -11,6 +11,7 @@ use prost::Message as _;
 
 use crate::digest::{Digest, read_chunks};
 use crate::files::{FileStamp, SECOND_NS, as_path};
+use crate::ignore_files::IgnoreFiles;
 use crate::manifest::{Manifest, ManifestEntry};
 use crate::omission::{OmissionCause, has_private_key};
 use crate::packs::BATCH_LEN;
@@ -40,6 +41,7 @@ impl Snapshot {
             root,
             entries: selected,
             mut omitted,
+            ..
         } = selection;
         let mut cache = cache.and_then(|directory| DigestCache::open(directory, &root).ok());
         let mut entries = Vec::with_capacity(selected.len());
@@ -54,7 +56,9 @@ impl Snapshot {
             if stamp.kind().is_file() {
                 let cause = match fill(&root, &mut entry, stamp, cache.as_mut()) {
                     Ok(has_key) => {
-                        (has_key && !selected.is_forced).then_some(OmissionCause::Secret)
+                        let path = || root.join(as_path(&entry.path));
+                        let is_secret = has_key && !IgnoreFiles::forces(&root, &path(), false);
+                        is_secret.then_some(OmissionCause::Secret)
                     }
                     Err(error) if is_denied_or_gone(&error) => Some(OmissionCause::Unreadable),
                     Err(error) => {

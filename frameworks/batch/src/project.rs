@@ -4,8 +4,9 @@ use std::fs::File;
 use std::io::{BufReader, Write as _};
 use std::path::Path;
 
-use allotment_projects::delivery::{self, DeliveryError, ResultOrigin};
+use allotment_projects::delivery::{DeliveryError, ResultOrigin};
 use allotment_projects::digest::Digest;
+use allotment_projects::internal::ResultDirectory;
 use allotment_projects::task::{MANIFEST_FILE, RESULTS_FILE, is_valid_start};
 use allotment_proto::internal::allot::{JobSnapshot, JobSpec, SandboxSummary};
 use rustix::fs::{Mode, OFlags};
@@ -143,7 +144,8 @@ impl ResultsArchive {
     /// Unpacks it into a project's directory, and adds to the notes there. Blocks.
     pub(crate) fn unpack(self, archive: File, root: &File) -> Result<(), DeliveryError> {
         let origin = ResultOrigin::new(self.job.to_string(), self.submitted_ns);
-        let notes = delivery::deliver(&mut BufReader::new(archive), root, &origin)?.notes;
+        let report = ResultDirectory::new(root)?.unpack(&mut BufReader::new(archive), &origin)?;
+        let notes = report.notes;
         let name = format!("{NOTES_PREFIX}{}", self.job.cluster);
         let flags = OFlags::WRONLY
             | OFlags::CREATE

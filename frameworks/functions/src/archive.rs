@@ -16,7 +16,7 @@ use crate::internal::detect::{DetectedCodeFiles, runtime_of};
 /// The largest archive. Lambda's limit.
 pub const ARCHIVE_LEN_MAX: usize = 50 * 1024 * 1024;
 /// The largest sum of its files. Lambda's limit.
-const UNPACKED_LEN_MAX: u64 = 262_144_000;
+pub(crate) const UNPACKED_LEN_MAX: u64 = 262_144_000;
 const ENTRIES_MAX: usize = 100_000;
 /// How much source text is searched for a handler.
 const SOURCES_LEN_MAX: u64 = 8 * 1024 * 1024;
@@ -31,7 +31,7 @@ pub fn hash(archive: &[u8]) -> String {
 #[derive(Debug, Default)]
 pub struct Packer {
     files: BTreeMap<String, (Vec<u8>, bool)>,
-    len: u64,
+    pub(crate) len: u64,
     /// The depth down to which Python's bytecode is left out.
     bytecode_depth: usize,
 }

@@ -7,6 +7,7 @@
 //! - `edge`: the routes and the data directory. [`s3`]: the client for buckets.
 //! - [`worker`]: the program in each task. [`map`]: the client of a map. [`link`]: their streams.
 //!   [`job`]: the commands of a map in those streams. [`executor`]: the calls of Python.
+//!   `result_files`: the files that both return.
 
 // The simulator compiles the model in `cluster_tests` too, so it names this crate.
 #[cfg(test)]
@@ -42,6 +43,7 @@ pub mod internal {
     pub mod core;
     pub mod definition;
     pub mod detect;
+    pub mod result_files;
 }
 
 #[cfg_attr(clippy, expect(deprecated, reason = "the released paths"))]

@@ -158,10 +158,8 @@ pub(crate) async fn run(ctx: &CliContext, args: MapArgs) -> anyhow::Result<ExitC
         .then(|| temporary(&args, &mut inputs, project.as_ref()))
         .transpose()?;
     let api = FunctionsApi::find(ctx).await?;
-    let (mut results, finished) = MapResults::new(ctx, &args, &inputs).map_err(invalid)?;
-    if let Some(project) = &project {
-        results.downloads.keep_changes_since(project.submitted_ns);
-    }
+    let (results, finished) =
+        MapResults::new(ctx, &args, &inputs, project.as_ref()).map_err(invalid)?;
     let (name, n_slots) = match (&args.function, temporary) {
         (None, Some((definition, archive))) => {
             let name = format!("map-{}", allotment_security::authority::random_hex(6)?);

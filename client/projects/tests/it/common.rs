@@ -8,7 +8,8 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 
 use allotment_projects::checkout::Checkout;
-use allotment_projects::delivery::{DeliveryReport, ResultOrigin, deliver};
+use allotment_projects::delivery::ResultOrigin;
+use allotment_projects::internal::{ResultDirectory, ResultReport};
 use allotment_projects::manifest::Manifest;
 use allotment_projects::packs::{Durability, PackStore};
 use allotment_projects::selection::Selection;
@@ -116,8 +117,9 @@ impl TestSite {
         mut archive: &[u8],
         label: &str,
         submitted_ns: u64,
-    ) -> DeliveryReport {
+    ) -> ResultReport {
         let origin = ResultOrigin::new(label.to_owned(), submitted_ns);
-        deliver(&mut archive, &File::open(&self.user).unwrap(), &origin).unwrap()
+        let directory = ResultDirectory::new(&File::open(&self.user).unwrap());
+        directory.unwrap().unpack(&mut archive, &origin).unwrap()
     }
 }

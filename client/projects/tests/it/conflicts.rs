@@ -55,14 +55,17 @@ fn concurrent_jobs_lose_neither_an_edit_nor_each_others_results() {
 
 #[test]
 #[ignore = "needs a file system with extended attributes"]
-fn a_retry_or_a_later_submission_replaces_an_unedited_result() {
+fn a_later_result_takes_the_name_of_an_unedited_one_which_is_kept_for_a_week() {
     const FUTURE: u64 = 1 << 62;
     let mut site = TestSite::new();
     let user = site.user.clone();
     let mut run = |text: &str, label, submitted_ns| {
         let archive = site.run(&format!("printf {text} > out"));
         site.deliver(&archive, label, submitted_ns);
-        Vec::from_iter(tree(&site.user).into_values().map(|(_, contents)| contents))
+        let visible = tree(&site.user)
+            .into_iter()
+            .filter(|(it, _)| !it.starts_with(".allot-replaced"));
+        Vec::from_iter(visible.map(|(_, (_, contents))| contents))
     };
     assert_eq!(run("failed", "1.0", 1), ["failed"]);
     assert_eq!(run("retried", "1.0", 1), ["retried"]);
@@ -73,6 +76,11 @@ fn a_retry_or_a_later_submission_replaces_an_unedited_result() {
         run("last", "4.0", FUTURE + 1),
         ["edited", "concurrent", "last"]
     );
+    let kept = || shell(&user, "cat .allot-replaced/*/out").stdout;
+    assert_eq!(kept(), b"failedretried");
+    shell(&user, "touch -d '8 days ago' .allot-replaced/0");
+    run("last", "4.0", FUTURE + 1);
+    assert_eq!(kept(), b"retried");
 }
 
 #[test]

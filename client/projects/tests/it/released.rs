@@ -2,7 +2,10 @@
 
 #![allow(deprecated, reason = "these are the released items")]
 
+use allotment_projects::delivery::{DeliveryNote, ResultOrigin, deliver};
 use allotment_projects::{cache, task};
+
+use crate::common::{TestSite, shell};
 
 #[test]
 fn support_is_read_from_the_platform() {
@@ -16,4 +19,21 @@ fn support_is_read_from_the_platform() {
     assert_eq!(task::PLATFORM_ATTRIBUTE, "allot.platform");
     assert_eq!(task::PLATFORM_FACT, ("projects", "1"));
     assert_eq!(cache::PLATFORM_FACT, ("caches", "1"));
+}
+
+#[test]
+fn a_delivery_reports_a_conflict() {
+    let mut site = TestSite::new();
+    shell(&site.user, "echo mine > a");
+    let archive = site.run("echo result | tee a > b");
+    let (root, origin) = (
+        std::fs::File::open(&site.user).unwrap(),
+        ResultOrigin::new("7".to_owned(), 0),
+    );
+    let report = deliver(&mut &archive[..], &root, &origin).unwrap();
+    assert_eq!((report.n_files, report.len), (2, 14));
+    assert_eq!(
+        report.notes,
+        [DeliveryNote::Conflict("a".into(), "a.~7~".into())]
+    );
 }

@@ -3,8 +3,9 @@
 use std::fs::{self, File};
 
 use allotment_projects::checkout::Checkout;
-use allotment_projects::delivery::{ResultOrigin, deliver};
+use allotment_projects::delivery::ResultOrigin;
 use allotment_projects::digest::CHUNK_LEN;
+use allotment_projects::internal::{ResultDirectory, resume};
 use allotment_projects::selection::ProjectError;
 
 use crate::common::{TestSite, shell, tree, write};
@@ -75,6 +76,30 @@ fn generated_scripts_leave_the_files_that_a_local_shell_leaves() {
 }
 
 #[test]
+fn a_resumed_task_finds_what_the_last_one_has_left_and_returns_it_too() {
+    let all = [&WRITES[..], &DELETIONS].concat();
+    for seed in 0..30 {
+        let (mut rng, mut site) = (fastrand::Rng::with_seed(seed), TestSite::new());
+        shell(&site.user, &script(&mut rng, &all));
+        let (manifest, _) = site.submit();
+        site.check_out(&manifest);
+        for steps in [
+            script(&mut rng, &all),
+            String::new(),
+            script(&mut rng, &all),
+        ] {
+            let archive = site.run(&steps);
+            let left = tree(&site.agent);
+            site.check_out(&manifest);
+            assert_eq!(tree(&site.agent), tree(&site.user), "seed {seed}");
+            let root = File::open(&site.agent).unwrap();
+            resume(&mut site.checkout, &root, &mut &archive[..]).unwrap();
+            assert_eq!(tree(&site.agent), left, "seed {seed}: {steps}");
+        }
+    }
+}
+
+#[test]
 fn only_changes_travel_and_only_they_are_unpacked() {
     let mut site = TestSite::new();
     shell(
@@ -115,7 +140,9 @@ fn a_cut_or_damaged_archive_is_an_error_and_delivers_no_wrong_file() {
         for mut damaged in [&archive[..at], &flipped] {
             let origin = ResultOrigin::new("1.0".to_owned(), 0);
             assert!(
-                deliver(&mut damaged, &File::open(&site.user).unwrap(), &origin).is_err(),
+                (ResultDirectory::new(&File::open(&site.user).unwrap()).unwrap())
+                    .unpack(&mut damaged, &origin)
+                    .is_err(),
                 "{at}"
             );
             let expected = tree(&site.agent);

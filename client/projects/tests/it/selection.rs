@@ -1,6 +1,7 @@
 //! Which files are in a snapshot.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use allotment_projects::snapshot::Snapshot;
 
@@ -26,17 +27,47 @@ fn generated_ignore_files_select_what_git_selects() {
         let path = |rng: &mut fastrand::Rng, names: &[&'static str], max| {
             Vec::from_iter((0..rng.u8(1..=max)).map(|_| *rng.choice(names).unwrap())).join("/")
         };
-        assert!(
-            shell(&site.user, "git init -q --template=")
-                .status
-                .success()
-        );
-        for file in [
-            ".git/info/exclude",
+        let git = |directory: &Path, script: &str| {
+            let identity = "export GIT_AUTHOR_NAME=a GIT_COMMITTER_NAME=a EMAIL=a@example.org";
+            let ended = shell(directory, &format!("set -e; {identity}; {script}"));
+            assert!(ended.status.success(), "seed {seed}: {script}: {ended:?}");
+            String::from_utf8(ended.stdout).unwrap()
+        };
+        let first = "git init -q --template=; git commit -qm first --allow-empty";
+        let (is_linked, has_submodule) = (seed % 3 == 1, seed % 4 == 1);
+        match is_linked {
+            true => git(
+                site.base.path(),
+                &format!("mkdir main; cd main; {first}; git worktree add -q ../user"),
+            ),
+            false => git(&site.user, first),
+        };
+        git(&site.user, "git config core.excludesFile ../excludes");
+        if has_submodule {
+            let add = "git submodule -q add -f ./b b; git submodule -q absorbgitdirs";
+            git(&site.user, &format!("mkdir b; (cd b; {first}); {add}"));
+        }
+        let exclude = |at| {
+            let path = git(
+                &site.user.join(at),
+                "git rev-parse --path-format=absolute --git-path info/exclude",
+            );
+            path.trim_end().to_owned()
+        };
+        let mut files = [
+            "../excludes",
             ".gitignore",
             "a/.gitignore",
             "a/b/.gitignore",
-        ] {
+        ]
+        .map(str::to_owned)
+        .to_vec();
+        files.extend(
+            [""].into_iter()
+                .chain(has_submodule.then_some("b"))
+                .map(exclude),
+        );
+        for file in files {
             let lines = [(); 3].map(|()| {
                 let (start, end) = (
                     rng.choice(["", "", "/", "!", "!/", "#"]),
@@ -54,16 +85,31 @@ fn generated_ignore_files_select_what_git_selects() {
         for _ in 0..60 {
             write(&site.user.join(path(&mut rng, &NAMES, 3)), "");
         }
-        if rng.bool() && !shell(&site.user, "git check-ignore a").status.success() {
-            site.user.push("a");
+        let others = git(&site.user, "git ls-files --others");
+        for file in others.lines().filter(|_| rng.u8(..5) == 0) {
+            git(
+                &site.user,
+                &format!("git --literal-pathspecs add -f '{file}'"),
+            );
         }
-        let listed = shell(&site.user, "git ls-files --others --exclude-standard").stdout;
-        let expected = BTreeSet::from_iter(
-            String::from_utf8(listed)
-                .unwrap()
-                .lines()
-                .map(str::to_owned),
-        );
+        let list = "git ls-files --cached --others --exclude-standard";
+        let mut expected = BTreeSet::from_iter(git(&site.user, list).lines().map(str::to_owned));
+        if has_submodule {
+            expected.remove("b");
+            expected.extend(
+                git(&site.user.join("b"), list)
+                    .lines()
+                    .map(|it| format!("b/{it}")),
+            );
+        }
+        if rng.bool()
+            && !shell(&site.user, "git check-ignore --no-index a")
+                .status
+                .success()
+        {
+            site.user.push("a");
+            expected = git(&site.user, list).lines().map(str::to_owned).collect();
+        }
         let patterns = shell(
             site.base.path(),
             "grep -r '' --include=.gitignore --include=exclude user",
@@ -76,6 +122,50 @@ fn generated_ignore_files_select_what_git_selects() {
             String::from_utf8_lossy(&patterns)
         );
     }
+}
+
+#[test]
+fn a_line_in_allotignore_brings_back_what_git_ignores() {
+    let all = ["data/a.csv", "data/raw/b.csv"];
+    for ignored in ["data/", "data/*", "data/**", "*.csv", "/data"] {
+        for (line, expected) in [
+            ("", &all[..0]),
+            ("!data", &all),
+            ("!data/", &all),
+            ("!data/a.csv", &all[..1]),
+            ("!data/raw/", &all[1..]),
+            ("!/data/raw/b.csv", &all[1..]),
+            ("!data/\nraw/", &all[..1]),
+        ] {
+            let site = TestSite::new();
+            for (name, text) in [
+                (all[0], ""),
+                (all[1], ""),
+                (".gitignore", ignored),
+                (".allotignore", line),
+            ] {
+                assert!(write(&site.user.join(name), text));
+            }
+            assert_eq!(names(&site.snapshot())[2..], *expected, "{ignored} {line}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs a file system with extended attributes"]
+fn small_earlier_results_travel_although_git_ignores_them() {
+    let mut site = TestSite::new();
+    shell(
+        &site.user,
+        "mkdir runs; : > runs/mine; printf 'runs/\\n*.log' > .gitignore; echo own/ > .allotignore",
+    );
+    let archive = site.run(
+        "mkdir -p runs/0 runs/1 own; seq 300000 > runs/1/large; touch runs/0/small a.log own/a",
+    );
+    site.deliver(&archive, "1.0", 1);
+    assert_eq!(names(&site.snapshot())[2..], ["a.log", "runs/0/small"]);
+    site.check_out(&site.submit().0);
+    assert_eq!(shell(&site.agent, "ls runs").stdout, b"0\n1\n");
 }
 
 #[test]
@@ -114,8 +204,9 @@ fn secrets_and_environments_are_sent_only_if_they_are_included_by_name() {
     }
     shell(
         &site.user,
-        "mkdir -p .git any conda/conda-meta sub; mkfifo pipe; ln -s ../outside data
+        "mkdir -p .git any conda/conda-meta sub .docker .streamlit; mkfifo pipe; ln -s ../outside data
         touch .1.0.part .git/HEAD any/pyvenv.cfg conda/x .env sub/.env.local .env.example sub/id_rsa
+        touch .npmrc .s3cfg kaggle.json .docker/config.json .streamlit/secrets.toml
         echo '!*' > .allotignore; sleep 0.05",
     );
     let harmless = [".allotignore", ".env.example", "parser.py"];

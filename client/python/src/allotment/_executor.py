@@ -288,6 +288,7 @@ def _worker_setup(relay: Relay, initialization: EncodedCall, calls_max: int | No
     setup = {
         "root": relay.greeting["root"],
         "project": relay.take_messages(),
+        "has_omissions": relay.greeting.get("has_omissions", False),
         "paths": paths,
         "script": script and os.path.realpath(script),
         "source_paths": [real for path, real in zip(sys.path, paths) if not _sources.is_installed(str(path))],

@@ -93,7 +93,8 @@ class Worker:
         self._setup = marshal.loads(self._fetch(records.SETUP_DIGEST, 0))
         # A project that could not be sent matters only to a worker that lacks the caller's files or packages.
         is_shared = self._settings["has_own_packages"] and not self._settings["copy"]
-        if self._setup["project"] and not is_shared and "ALLOT_MAP_PROJECT_START" not in os.environ:
+        is_unsent = not is_shared and "ALLOT_MAP_PROJECT_START" not in os.environ
+        if self._setup["project"] and (is_unsent or self._settings["copy"] and self._setup["has_omissions"]):
             self._link.send(record(records.NOTE, self._setup["project"].encode()))
         paths = self._setup["paths" if self._settings["has_own_packages"] else "source_paths"]
         sys.path[1:1] = [self._local_path(path) for path in paths]

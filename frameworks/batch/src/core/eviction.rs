@@ -1,7 +1,7 @@
 //! Eviction of a run whose files the next run needs.
 //!
-//! A job may save its state when it receives SIGTERM. If it runs in its initial directory, or with
-//! `ON_EXIT_OR_EVICT`, it must not restart before it has exited and its files are stored. A hold is
+//! A job may save its state when it receives SIGTERM. If it runs in its initial directory, in a
+//! project, or with `ON_EXIT_OR_EVICT`, it must not restart before it has exited and its files are stored. A hold is
 //! visible and logged immediately.
 
 use allotment_framework_sdk::Call;
@@ -11,6 +11,7 @@ use super::QueueCore;
 use super::actions::HELD_BY_USER;
 use super::event_log::JobLogEvent;
 use super::job::{ActiveRun, BatchJob, BatchJobState, JobKey};
+use super::projects::returns_project;
 
 /// The eviction of a run that is being killed. The job's `reason` gives the cause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +25,8 @@ impl QueueCore {
     pub(super) fn saves_on_eviction(&self, key: JobKey) -> bool {
         let job_and_cluster = self.jobs.get(&key).zip(self.clusters.get(&key.cluster));
         job_and_cluster.is_some_and(|(job, cluster)| {
-            job.size.nodes == 0 && job.spec(key, cluster).output_on_evict()
+            let spec = job.spec(key, cluster);
+            job.size.nodes == 0 && (spec.output_on_evict() || returns_project(cluster, &spec))
         })
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use allotment_projects::internal::RESUMED_FILE;
 use allotment_proto::internal::allot::{FileTransfer, JobSpec, SandboxEntry, SandboxSummary};
 use allotment_proto::output_files;
 
@@ -108,7 +109,7 @@ impl QueueCore {
         spec.output.take_if(|_| run.direct.output);
         spec.error.take_if(|_| run.direct.error);
         let is_evicted = job.running().is_some_and(|it| it.eviction.is_some());
-        if is_evicted && !spec.output_on_evict() {
+        if is_evicted && !spec.output_on_evict() && !self.saves_on_eviction(key) {
             return None;
         }
         if is_evicted {
@@ -124,13 +125,14 @@ impl QueueCore {
             spec = checkpoints::checkpoint_spec(directory, spec);
         }
         let (mut files, mut wanted) = plan_transfer(&spec, sandbox);
-        if crate::internal::project::is_in(&cluster.template) && spec.transfer_output.is_none() {
-            files.extend(super::projects::results_file(
-                key,
-                cluster,
-                spec.initial_dir(),
-                sandbox,
-            ));
+        if super::projects::returns_project(cluster, &spec) {
+            let mut archive =
+                super::projects::results_file(key, cluster, spec.initial_dir(), sandbox);
+            if let Some(archive) = archive.as_mut().filter(|_| checkpoint.is_some()) {
+                // Under this name it stays packed, and the next run's agent unpacks it.
+                archive.to = format!("{}/{RESUMED_FILE}", spec.initial_dir());
+            }
+            files.extend(archive);
             wanted = None;
         }
         let has_succeeded = is_success(&spec, exit) && !has_timed_out;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use allotment_framework_sdk::Offer;
 use allotment_projects::digest::Digest;
 use allotment_projects::task::RESULTS_FILE;
-use allotment_proto::internal::allot::SandboxSummary;
+use allotment_proto::internal::allot::{JobSpec, SandboxSummary};
 use allotment_proto::internal::features::PROJECTS;
 use allotment_types::TaskId;
 
@@ -15,6 +15,11 @@ use crate::internal::project::{self, JobProject, ProjectResults, ResultsArchive}
 
 pub(super) fn is_supported_by(agent: &Offer) -> bool {
     agent.has_feature(PROJECTS)
+}
+
+/// Whether a job's output is the archive of its project's changes.
+pub(super) fn returns_project(cluster: &JobCluster, spec: &JobSpec) -> bool {
+    project::is_in(&cluster.template) && spec.transfer_output.is_none()
 }
 
 /// The transfer of a run's results to `directory`, unless it has changed nothing.

@@ -6,4 +6,5 @@ mod twin;
 
 mod core;
 mod definition;
+pub(crate) mod download;
 pub(crate) mod paths;

@@ -16,11 +16,11 @@ use tokio::sync::mpsc;
 
 use super::REPLY_ID;
 use super::record::{self, RecordReader};
+use crate::internal::result_files::ResultFiles;
 use crate::link::{
     BATCH_LEN, CallItem, CallOutcome, FunctionLink, LinkError, LinkFrame, SILENCE_MAX,
 };
 use crate::map::body::{ResultBody, Spool};
-use crate::map::download::{DownloadNote, Downloads};
 
 /// Why the relay has stopped.
 #[derive(Debug, thiserror::Error)]
@@ -62,7 +62,7 @@ pub struct ExecutorRelay {
 /// The files of the calls that are finishing.
 #[derive(Debug)]
 pub struct ReturnedFiles {
-    downloads: Downloads,
+    pub(crate) files: ResultFiles,
     incomplete: BTreeMap<u64, anyhow::Result<ResultBody>>,
     spool: Spool,
 }
@@ -185,11 +185,8 @@ async fn send(
 impl ReturnedFiles {
     /// Writes below `directory`, and keeps what the user has changed there since `started_ns`.
     pub fn new(directory: PathBuf, started_ns: u64) -> Self {
-        let mut downloads = Downloads::new(directory, true);
-        downloads.keep_changes_since(started_ns);
-        downloads.replace_own_versions();
         Self {
-            downloads,
+            files: ResultFiles::new(directory, started_ns, true),
             incomplete: BTreeMap::new(),
             spool: Spool::default(),
         }
@@ -239,28 +236,8 @@ impl ReturnedFiles {
             .remove(&call)
             .transpose()?
             .unwrap_or_default();
-        self.downloads.extract(body, (worker, true), true)?;
-        for note in self.downloads.notes.drain(..) {
-            let text = match note {
-                DownloadNote::Conflict(path, other) | DownloadNote::Failed(path, other) => format!(
-                    "you or another worker also wrote {}, so this worker's version is {}",
-                    path.display(),
-                    other.display()
-                ),
-                DownloadNote::NotDeleted(path) => {
-                    format!(
-                        "a call deleted its copy of {}, and yours stays",
-                        path.display()
-                    )
-                }
-                DownloadNote::Skipped(path) => {
-                    format!(
-                        "the link or special file {} does not come back",
-                        path.display()
-                    )
-                }
-            };
-            record::put(out, record::NOTE, text.as_bytes());
+        for note in self.files.extract(body, (worker, true), true)?.1 {
+            record::put(out, record::NOTE, note.to_string().as_bytes());
         }
         Ok(())
     }

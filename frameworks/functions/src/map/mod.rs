@@ -5,7 +5,7 @@
 //!
 //! - This file: the link and its retries. `window`: the inputs in progress. [`body`]: their results.
 //! - [`sources`], [`template`], [`halt`]: GNU parallel's inputs, replacement strings and policies.
-//! - [`upload`], [`download`]: the files of commands. [`joblog`]: the record that resumes a map.
+//! - [`upload`]: the files of commands. [`joblog`]: the record that resumes a map.
 
 pub mod body;
 pub mod download;

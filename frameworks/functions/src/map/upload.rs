@@ -2,25 +2,25 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::{fs, io};
 
 use allotment_projects::command::mentioned;
+use allotment_projects::internal::{ENTRY_LEN, NamedFile, NamedFiles};
 use allotment_projects::manifest::Manifest;
+use allotment_projects::omission::OmissionCause;
 use anyhow::Context as _;
 use bytes::Bytes;
-use nix::libc::S_IFDIR;
+use nix::libc::{S_IFDIR, S_IFREG};
 use prost::Message as _;
-use walkdir::WalkDir;
 
-use crate::archive::{Packer, enclosed};
+use crate::archive::{Packer, UNPACKED_LEN_MAX, enclosed};
+use crate::bytecode::BYTECODE;
 use crate::internal::definition::PAYLOAD_LEN_MAX;
 use crate::job::{JobFile, JobSpec};
 
-/// The size of a file's entry without its name and data.
-const ENTRY_LEN: u64 = 32;
 const ENTRIES_MAX: usize = 10_000;
 /// Longer words are not paths.
 const PATH_LEN_MAX: usize = 4096;
@@ -40,23 +40,6 @@ pub enum NotSent {
     Unreadable(PathBuf, std::io::Error),
 }
 
-/// The size of a directory's contents, if they fit into `room`.
-fn tree_len(directory: &Path, room: u64) -> Option<u64> {
-    let mut entries = WalkDir::new(directory)
-        .follow_links(true)
-        .into_iter()
-        .enumerate();
-    entries.try_fold(0, |sum, (n, entry)| {
-        let entry = entry.ok().filter(|_| n < ENTRIES_MAX)?;
-        let len = if entry.file_type().is_file() {
-            entry.metadata().ok()?.len()
-        } else {
-            0
-        };
-        Some(sum + len + ENTRY_LEN + entry.path().as_os_str().len() as u64).filter(|it| *it <= room)
-    })
-}
-
 /// The size that an input adds to its command, if it names a file.
 pub fn file_len(value: &[u8]) -> u64 {
     let path = Path::new(OsStr::from_bytes(value));
@@ -73,16 +56,36 @@ pub struct Uploads {
     directories: Vec<JobFile>,
     /// The project, and the directory in it where the commands start.
     project: Option<(Manifest, PathBuf)>,
+    /// The links that are sent as directories, until the receiver of the results takes them.
+    pub(crate) followed: Arc<Mutex<BTreeSet<PathBuf>>>,
+    /// The files that are left out by the rules of a project, and have had their note.
+    reported: BTreeSet<PathBuf>,
     /// What was left out. The caller takes these.
     pub omissions: Vec<NotSent>,
 }
 
-fn directory(path: &Path) -> JobFile {
+fn job_file(file: NamedFile) -> JobFile {
     JobFile {
-        path: path.as_os_str().as_bytes().to_owned(),
-        mode: S_IFDIR,
+        path: file.path,
+        mode: file.mode,
+        contents: file.data.into(),
+        modified: file.modified_secs,
         ..JobFile::default()
     }
+}
+
+fn why_not_sent(path: PathBuf, cause: OmissionCause) -> NotSent {
+    let advice = match cause {
+        OmissionCause::Secret | OmissionCause::Environment | OmissionCause::ClusterData => {
+            format!(
+                "to send it, add the line `!{}` to .allotignore",
+                path.display()
+            )
+        }
+        OmissionCause::Unreadable => "check its permissions".to_owned(),
+        _ => "use --shared".to_owned(),
+    };
+    NotSent::Unreadable(path, io::Error::other(format!("{cause}; {advice}")))
 }
 
 impl Uploads {
@@ -102,6 +105,25 @@ impl Uploads {
         })
     }
 
+    /// Notes what a selection has left out or followed, and returns its files.
+    fn take(&mut self, mut selected: NamedFiles) -> impl Iterator<Item = JobFile> + use<> {
+        for (path, cause) in selected.omitted {
+            let is_new = self.reported.len() > ENTRIES_MAX || self.reported.insert(path.clone());
+            if is_new && !path.ends_with(BYTECODE) {
+                self.omissions.push(why_not_sent(path, cause));
+            }
+        }
+        if !selected.followed.is_empty() {
+            let mut followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
+            followed.append(&mut selected.followed);
+        }
+        selected.files.into_iter().map(job_file)
+    }
+
+    fn empty_directory(&mut self, path: &Path) -> impl Iterator<Item = JobFile> + use<> {
+        self.take(NamedFiles::without_contents(Path::new("."), path))
+    }
+
     /// A path below this directory, and its metadata if it exists. The parent of a missing one goes
     /// into `files`, because a command that writes there needs it.
     fn find(&mut self, text: &[u8], files: &mut Vec<JobFile>) -> Option<(PathBuf, fs::Metadata)> {
@@ -117,13 +139,10 @@ impl Uploads {
             return None;
         };
         let metadata = path.metadata().ok();
-        if metadata.is_none() {
-            files.extend(
-                path.ancestors()
-                    .skip(1)
-                    .find(|it| it.is_dir())
-                    .map(directory),
-            );
+        if metadata.is_none()
+            && let Some(parent) = path.ancestors().skip(1).find(|it| it.is_dir())
+        {
+            files.extend(self.empty_directory(parent));
         }
         Some((path, metadata?))
     }
@@ -133,37 +152,53 @@ impl Uploads {
     /// # Errors
     /// A file cannot be read or is outside this directory, or the archive is too large.
     pub fn pack(&mut self, command: &[Vec<u8>], sent: &[PathBuf]) -> anyhow::Result<Vec<u8>> {
-        let (mut paths, mut directories) = (sent.to_owned(), Vec::new());
+        let (mut packer, mut directories) = (Packer::default(), Vec::new());
         self.fixed = mentioned(command);
         for text in self.fixed.clone() {
-            match self.find(&text, &mut directories) {
-                Some((path, _))
-                    if sent
-                        .iter()
-                        .filter_map(|it| enclosed(it))
-                        .any(|it| path.starts_with(it)) => {}
-                // A small one is sent in any case, for agents that are too old for projects.
-                Some((path, _))
-                    if self.is_in_project(&path)
-                        && tree_len(&path, PAYLOAD_LEN_MAX as u64).is_none() => {}
-                Some((path, metadata)) if metadata.is_dir() => {
-                    directories.push(directory(&path));
-                    match tree_len(&path, PAYLOAD_LEN_MAX as u64) {
-                        Some(_) => paths.push(path),
-                        None => self.omissions.push(NotSent::LargeDirectory(path)),
+            let Some((path, metadata)) = self.find(&text, &mut directories) else {
+                continue;
+            };
+            if (sent.iter().filter_map(|it| enclosed(it))).any(|it| path.starts_with(it)) {
+                continue;
+            }
+            // A small one is sent even if the project has it, for agents that are too old for that.
+            let is_in_project = self.is_in_project(&path);
+            let len_max = match is_in_project || metadata.is_dir() {
+                true => PAYLOAD_LEN_MAX as u64,
+                false => UNPACKED_LEN_MAX.saturating_sub(packer.len),
+            };
+            match NamedFiles::read(Path::new("."), &path, len_max, ENTRIES_MAX) {
+                Some(selected) => {
+                    for file in self.take(selected) {
+                        let name = Path::new(OsStr::from_bytes(&file.path));
+                        if file.is(S_IFREG) {
+                            let text = name.to_str();
+                            let text = text.with_context(|| {
+                                format!("{} is not a UTF-8 name", name.display())
+                            })?;
+                            packer.add_bytes(text, file.contents.to_vec(), file.mode & 0o100 != 0);
+                        } else if name == path && file.is(S_IFDIR) {
+                            directories.push(file);
+                        }
                     }
                 }
-                Some((path, metadata)) if metadata.is_file() => paths.push(path),
-                _ => {}
+                None if is_in_project => {}
+                None if metadata.is_dir() => {
+                    directories.extend(self.empty_directory(&path));
+                    self.omissions.push(NotSent::LargeDirectory(path));
+                }
+                None => anyhow::bail!(
+                    "the command's files exceed {UNPACKED_LEN_MAX} bytes at {}; use --project or --shared",
+                    path.display()
+                ),
             }
         }
         directories.dedup();
         self.directories = directories;
-        let mut packer = Packer::default();
-        for path in paths {
+        for path in sent {
             let name =
-                enclosed(&path).with_context(|| NotSent::Outside(path.clone()).to_string())?;
-            packer.add_path(&name.to_string_lossy(), &path)?;
+                enclosed(path).with_context(|| NotSent::Outside(path.clone()).to_string())?;
+            packer.add_path(&name.to_string_lossy(), path)?;
         }
         packer.finish()
     }
@@ -194,39 +229,17 @@ impl Uploads {
                 });
                 continue;
             };
-            match tree_len(&path, room) {
-                Some(len) => {
-                    room -= len;
-                    self.add_tree(&path, &mut spec.files);
+            match NamedFiles::read(Path::new("."), &path, room, ENTRIES_MAX) {
+                Some(selected) => {
+                    room = room.saturating_sub(selected.len);
+                    spec.files.extend(self.take(selected));
                 }
                 None if self.is_in_project(&path) => {}
                 None if metadata.is_dir() => {
-                    spec.files.push(directory(&path));
+                    spec.files.extend(self.empty_directory(&path));
                     self.omissions.push(NotSent::LargeDirectory(path));
                 }
                 None => self.omissions.push(NotSent::TooLarge(path)),
-            }
-        }
-    }
-
-    fn add_tree(&mut self, root: &Path, files: &mut Vec<JobFile>) {
-        for entry in WalkDir::new(root).follow_links(true).into_iter().flatten() {
-            let (path, kind) = (entry.path(), entry.file_type());
-            let read = || {
-                let metadata = path.metadata()?;
-                Ok(JobFile {
-                    mode: metadata.mode(),
-                    contents: Bytes::from(fs::read(path)?),
-                    modified: metadata.mtime().try_into().unwrap_or(0),
-                    ..directory(path)
-                })
-            };
-            match kind.is_file().then(read) {
-                Some(Ok(file)) => files.push(file),
-                Some(Err(error)) => self
-                    .omissions
-                    .push(NotSent::Unreadable(path.to_owned(), error)),
-                None => files.extend(kind.is_dir().then(|| directory(path))),
             }
         }
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use allotment_framework_sdk::runtime::now;
 use allotment_projects::cache::ENVIRONMENT_VARIABLE;
 use bytes::Bytes;
-use nix::libc::{S_IFREG, SIGKILL};
+use nix::libc::SIGKILL;
 use prost::Message as _;
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
@@ -63,19 +63,8 @@ impl JobResultStream<'_> {
 
 /// The records that carry a changed file: its description, and then its data.
 pub(super) fn file_records(
-    directory: &Path,
-    file: JobFile,
-) -> io::Result<impl Iterator<Item = io::Result<JobRecord>> + use<>> {
-    let name = Path::new(OsStr::from_bytes(&file.path));
-    let source = file
-        .is(S_IFREG)
-        .then(|| std::fs::File::open(directory.join(name)));
-    let source = source.transpose().map_err(|error| {
-        io::Error::other(format!(
-            "cannot read the output file {}: {error}",
-            name.display()
-        ))
-    })?;
+    (file, source): (JobFile, Option<std::fs::File>),
+) -> impl Iterator<Item = io::Result<JobRecord>> {
     let pieces = std::iter::from_fn(move || {
         let mut data = Vec::new();
         match source
@@ -94,7 +83,7 @@ pub(super) fn file_records(
         file: Some(file),
         ..JobRecord::default()
     };
-    Ok(std::iter::once(Ok(first)).chain(pieces))
+    std::iter::once(Ok(first)).chain(pieces)
 }
 
 struct JobRunner {
@@ -142,9 +131,9 @@ impl JobRunner {
                 Some(directory) => directory.clone(),
                 None => self.workspace.prepare(&spec.files)?,
             };
-            io::Result::Ok((spawn(&self.prefix, &spec, &directory)?, spec, directory))
+            io::Result::Ok((spawn(&self.prefix, &spec, &directory)?, spec))
         };
-        let (group, spec, directory) = match start() {
+        let (group, spec) = match start() {
             Ok(started) => started,
             Err(error) => return CallOutcome::error("Command.NotStarted", &error.to_string()),
         };
@@ -152,7 +141,7 @@ impl JobRunner {
             let exit = self.wait(group, stream).await?;
             if self.shared.is_none() && !is_killed(&exit) {
                 for file in self.workspace.changes(&spec.returned)? {
-                    for record in file_records(&directory, file)? {
+                    for record in file_records(self.workspace.open(file)?) {
                         let record = record?;
                         stream.add(|it| *it = record).await;
                     }

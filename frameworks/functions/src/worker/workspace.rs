@@ -1,104 +1,66 @@
 //! The directory in which a map's commands run. Each finds only the map's code and its own files.
 //!
-//! The directory is reused, because copying the code for each command would take too long. A listing
-//! of what each command has touched shows its output, and what to undo.
+//! The directory is reused, because copying the code for each command would take too long. It is
+//! tracked like an agent's checkout, but only the paths that a command has touched are listed.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::fs::{self, File, Metadata};
+use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
 
-use allotment_framework_sdk::runtime::now;
+use allotment_projects::internal::{
+    FileVersion, ResultHeader, TrackedTree, WHOLE, contents_of, open_result,
+};
 use allotment_projects::task::PROJECT_DIRECTORY;
-use nix::libc::{S_IFDIR, S_IFMT, S_IFREG};
+use bytes::Bytes;
+use nix::libc::{S_IFDIR, S_IFIFO, S_IFLNK, S_IFMT, S_IFREG};
 use walkdir::WalkDir;
 
 use super::watch::DirectoryWatcher;
 use crate::archive::enclosed;
-use crate::bytecode::BYTECODE;
 use crate::job::JobFile;
 
 /// A smaller directory is listed whole, because a user has few instances of inotify.
 const WATCHED_ENTRIES_MIN: usize = 64;
 /// The kernel follows no more links than this.
 const LINKS_MAX: usize = 40;
+const SECOND_NS: i64 = 1_000_000_000;
 
-/// What a write changes: the mode, and except for a directory the inode, the size and the time.
-type FileStamp = (u32, u64, u64, i64, i64);
-type Listing = BTreeMap<PathBuf, FileStamp>;
-
-fn stamp(it: &Metadata) -> FileStamp {
-    match it.is_dir() {
-        true => (it.mode(), 0, 0, 0, 0),
-        false => (it.mode(), it.ino(), it.len(), it.mtime(), it.mtime_nsec()),
-    }
+fn bytes(path: &Path) -> &[u8] {
+    path.as_os_str().as_bytes()
 }
 
-/// Everything at or below `scope`, with paths relative to `directory`.
-fn list(directory: &Path, scope: &Path) -> io::Result<Listing> {
-    let top = directory.join(scope);
-    if top
-        .symlink_metadata()
-        .is_err_and(|it| it.kind() == io::ErrorKind::NotFound)
-    {
-        return Ok(Listing::new());
-    }
-    let describe = |entry: walkdir::Result<walkdir::DirEntry>| {
-        let entry = entry?;
-        let name = entry
-            .path()
-            .strip_prefix(directory)
-            .map_err(io::Error::other)?;
-        Ok((name.to_owned(), stamp(&entry.metadata()?)))
-    };
-    WalkDir::new(top)
-        .follow_root_links(false)
-        .into_iter()
-        .map(describe)
-        .collect()
+fn as_path(bytes: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(bytes))
 }
 
-/// The entries of a listing at or below any of the `scopes`.
-fn within<'a>(
-    listing: &'a Listing,
-    scopes: &'a [PathBuf],
-) -> impl Iterator<Item = (&'a PathBuf, &'a FileStamp)> {
-    scopes.iter().flat_map(|scope| {
-        (listing.range(scope.clone()..)).take_while(move |(path, _)| path.starts_with(scope))
-    })
-}
-
-const fn is_directory(stamp: &FileStamp) -> bool {
-    stamp.0 & S_IFMT == S_IFDIR
-}
-
-/// Sets a time in the past, so that even a write within the same clock tick changes it.
-fn set_past_time(file: &File, seconds: u64) -> io::Result<()> {
-    let latest = (now().as_millis() / 1000).saturating_sub(1);
-    file.set_modified(UNIX_EPOCH + Duration::from_secs(seconds.min(latest)))
-}
-
+/// An entry of the map's code or project.
 #[derive(Debug)]
+struct Original {
+    /// No command touches this.
+    path: PathBuf,
+    version: FileVersion,
+}
+
+#[derive(Debug, Default)]
 pub(super) struct Workspace {
-    /// The unpacked archive and the project, which no command touches.
+    /// The unpacked archive and the project.
     source: PathBuf,
     project: Option<PathBuf>,
     /// The directory of the project in which commands start. The archive's files go there.
     start: PathBuf,
     directory: PathBuf,
     n_directories: u64,
-    /// The original of each entry of the code.
-    originals: BTreeMap<PathBuf, PathBuf>,
-    /// The copy of the code, and the current command's own files.
-    code: Listing,
-    staged: Listing,
+    tree: TrackedTree,
+    originals: BTreeMap<Vec<u8>, Original>,
+    /// The current command's own files, and its directories without data.
+    staged: BTreeMap<Vec<u8>, Bytes>,
     watcher: Option<DirectoryWatcher>,
-    /// The paths that the last command has touched and what is there now, if that could be listed.
-    left: Option<(Vec<PathBuf>, Listing)>,
+    /// The paths that the last command has touched, if its changes have been listed.
+    touched: Option<Vec<PathBuf>>,
 }
 
 impl Workspace {
@@ -110,13 +72,7 @@ impl Workspace {
                 .map(|_| source.with_file_name(PROJECT_DIRECTORY)),
             source,
             start: start.as_deref().and_then(enclosed).unwrap_or_default(),
-            directory: PathBuf::new(),
-            n_directories: 0,
-            originals: BTreeMap::new(),
-            code: Listing::new(),
-            staged: Listing::new(),
-            watcher: None,
-            left: None,
+            ..Self::default()
         }
     }
 
@@ -124,73 +80,57 @@ impl Workspace {
     pub(super) fn in_place(directory: PathBuf) -> Self {
         Self {
             directory,
-            ..Self::new(PathBuf::new(), None)
+            ..Self::default()
         }
     }
 
     /// What has changed since the last time. The first time, that is everything.
-    pub(super) fn keep_changes(&mut self) -> io::Result<Vec<JobFile>> {
+    pub(super) fn keep_changes(&mut self) -> io::Result<Vec<(JobFile, ResultHeader)>> {
+        let is_first = self.touched.is_none();
         let changes = self.changes(&[])?;
-        let (scopes, left) = self.left.take().unwrap_or_default();
-        if self.code.is_empty() {
+        if is_first {
             self.watcher = DirectoryWatcher::new();
         }
-        let outdated = Vec::from_iter(within(&self.code, &scopes).map(|(path, _)| path.clone()));
-        for path in outdated {
-            self.code.remove(&path);
+        if !changes.is_empty() {
+            let root = File::open(&self.directory)?;
+            (changes.iter()).try_for_each(|(_, it)| self.tree.accept(&root, it))?;
         }
-        for (path, it) in left {
-            if is_directory(&it) {
-                self.watcher
-                    .take_if(|watcher| !watcher.add(&self.directory, &path));
-            } else if it.0 & S_IFMT == S_IFREG && it.3.unsigned_abs() + 1 > now().as_millis() / 1000
-            {
-                let file = File::open(self.directory.join(&path))?;
-                set_past_time(&file, u64::MAX)?;
-                self.code.insert(path, stamp(&file.metadata()?));
-                continue;
-            }
-            self.code.insert(path, it);
-        }
+        self.watch_touched();
         Ok(changes)
     }
 
-    /// Undoes what the last command has done. `None` if that is not possible.
-    fn clean(&mut self) -> Option<()> {
-        let (scopes, left) = self.left.take()?;
-        for (path, it) in left
-            .iter()
-            .rev()
-            .filter(|(path, it)| self.code.get(*path) != Some(it))
-        {
-            match is_directory(it) {
-                true => fs::remove_dir(self.directory.join(path)).ok()?,
-                false => fs::remove_file(self.directory.join(path)).ok()?,
+    /// A directory that looks the same may be a new one, which is not watched yet.
+    fn watch_touched(&mut self) {
+        let whole = [PathBuf::new()];
+        for scope in self.touched.as_deref().unwrap_or(&whole) {
+            let top = (bytes(scope) == WHOLE).then_some(WHOLE);
+            for path in top.into_iter().chain(self.tree.directories(bytes(scope))) {
+                (self.watcher).take_if(|it| !it.add(&self.directory, as_path(path)));
             }
         }
-        // A directory that looks the same may be a new one, which is not watched yet.
-        let lost = within(&self.code, &scopes)
-            .filter(|(path, it)| is_directory(it) || left.get(*path) != Some(it));
-        self.restore(lost.map(|(path, _)| path.clone()).collect())
-            .ok()
     }
 
-    /// Copies entries of the code from their originals.
-    fn restore(&mut self, paths: Vec<PathBuf>) -> io::Result<()> {
-        for path in paths {
-            let original = self.originals.get(&path).ok_or(io::ErrorKind::NotFound)?;
-            let (metadata, copy) = (original.symlink_metadata()?, self.directory.join(&path));
-            if metadata.is_dir() {
-                fs::create_dir_all(&copy)?;
-                self.watcher.take_if(|it| !it.add(&self.directory, &path));
-            } else if metadata.is_symlink() {
-                std::os::unix::fs::symlink(original.read_link()?, &copy)?;
-            } else {
-                fs::copy(original, &copy)?;
-                set_past_time(&File::open(&copy)?, metadata.mtime().unsigned_abs())?;
+    /// Makes the directory as its tree expects it.
+    fn restore(&mut self) -> io::Result<()> {
+        let mut copy = |path: &[u8], _: &FileVersion, file: &mut File| match self.staged.get(path) {
+            Some(data) => file.write_all(data),
+            None => {
+                let original = self.originals.get(path).ok_or(io::ErrorKind::NotFound)?;
+                io::copy(&mut File::open(&original.path)?, file).map(drop)
             }
-            self.code.insert(path, stamp(&copy.symlink_metadata()?));
+        };
+        (self.tree.restore(&File::open(&self.directory)?, &mut copy)).map(drop)
+    }
+
+    /// Undoes what the last command has done.
+    fn reset(&mut self) -> io::Result<()> {
+        for path in std::mem::take(&mut self.staged).into_keys() {
+            let original = self.originals.get(&path).map(|it| it.version.clone());
+            self.tree.expect(&path, None);
+            self.tree.expect(&path, original);
         }
+        self.restore()?;
+        self.watch_touched();
         let _our_own = self.watcher.as_mut().map(DirectoryWatcher::take_touched);
         Ok(())
     }
@@ -200,129 +140,224 @@ impl Workspace {
         let _left_to_the_agent = fs::remove_dir_all(&self.directory);
         self.n_directories += 1;
         self.directory = (self.source).with_file_name(format!("work-{}", self.n_directories));
-        let (top, mut entries) = (Path::new(""), Listing::new());
-        let project = self.project.iter().map(|it| (it, top));
+        fs::create_dir(&self.directory)?;
+        (self.tree, self.touched) = Default::default();
+        let project = self.project.iter().map(|it| (it, Path::new("")));
         for (source, prefix) in project.chain([(&self.source, &*self.start)]) {
-            for (name, it) in list(source, top)? {
-                let path = PathBuf::from_iter(prefix.iter().chain(&name));
-                let has_parent = path
-                    .parent()
-                    .is_none_or(|it| entries.get(it).is_some_and(is_directory));
-                if has_parent && !entries.contains_key(&path) {
-                    self.originals.insert(path.clone(), source.join(name));
-                    entries.insert(path, it);
+            for entry in source
+                .exists()
+                .then(|| WalkDir::new(source))
+                .into_iter()
+                .flatten()
+            {
+                let entry = entry?;
+                let name = entry
+                    .path()
+                    .strip_prefix(source)
+                    .map_err(io::Error::other)?;
+                let path = PathBuf::from_iter(prefix.iter().chain(name));
+                let is_directory = |it: &FileVersion| it.mode & S_IFMT == S_IFDIR;
+                let has_parent = path.parent().map(bytes).is_some_and(|it| {
+                    it == WHOLE || self.tree.version(it).is_some_and(is_directory)
+                });
+                if has_parent && self.tree.version(bytes(&path)).is_none() {
+                    let original = Original::at(entry.into_path())?;
+                    (self.tree).expect(bytes(&path), Some(original.version.clone()));
+                    self.originals.insert(bytes(&path).to_owned(), original);
                 }
             }
         }
-        self.watcher = (entries.len() >= WATCHED_ENTRIES_MIN)
+        self.watcher = (self.originals.len() >= WATCHED_ENTRIES_MIN)
             .then(DirectoryWatcher::new)
             .flatten();
-        self.restore(entries.into_keys().collect())
+        self.reset()
     }
 
     /// A clean directory with these files.
     pub(super) fn prepare(&mut self, files: &[JobFile]) -> io::Result<PathBuf> {
-        self.clean().map_or_else(|| self.rebuild(), Ok)?;
-        self.staged.clear();
-        files.iter().try_for_each(|file| self.stage(file))?;
-        Ok(self.directory.iter().chain(&self.start).collect())
+        if self.n_directories == 0 || self.reset().is_err() {
+            self.rebuild()?;
+        }
+        self.touched = None;
+        let staged = files.iter().try_for_each(|file| self.stage(file));
+        let staged = staged.and_then(|()| match self.staged.is_empty() {
+            true => Ok(()),
+            false => self.restore(),
+        });
+        self.tree.expire();
+        staged.map(|()| self.directory.iter().chain(&self.start).collect())
     }
 
     fn stage(&mut self, file: &JobFile) -> io::Result<()> {
         let outside = || io::Error::other("an input's path leaves its directory");
-        let names = enclosed(Path::new(OsStr::from_bytes(&file.path))).ok_or_else(outside)?;
+        let names = enclosed(as_path(&file.path)).ok_or_else(outside)?;
         let (mut names, mut path) = (names.iter().peekable(), self.start.clone());
         while let Some(name) = names.next() {
             path.push(name);
             for _ in 0..LINKS_MAX {
-                let Ok(target) = self.directory.join(&path).read_link() else {
+                let link =
+                    (self.tree.version(bytes(&path))).filter(|it| it.mode & S_IFMT == S_IFLNK);
+                let Some(target) = link.and_then(|it| it.contents.as_deref()) else {
                     break;
                 };
-                path = enclosed(&path.with_file_name(target)).ok_or_else(outside)?;
+                path = enclosed(&path.with_file_name(as_path(target))).ok_or_else(outside)?;
             }
-            let (target, is_code) = (self.directory.join(&path), self.code.contains_key(&path));
-            let is_file = names.peek().is_none() && !file.is(S_IFDIR);
+            let (key, is_file) = (bytes(&path), names.peek().is_none() && !file.is(S_IFDIR));
             // An input is read later than the project, so it wins if they differ.
-            if self.staged.contains_key(&path)
-                || is_code && (!is_file || fs::read(&target)? == file.contents)
-            {
+            let is_there = match self.originals.get(key) {
+                Some(original) => !is_file || fs::read(&original.path)? == file.contents,
+                None => key == WHOLE,
+            };
+            if is_there || self.staged.contains_key(key) {
                 continue;
             }
-            if is_file {
-                is_code.then(|| fs::remove_file(&target)).transpose()?;
-                let mut options = File::options();
-                options
-                    .write(true)
-                    .create_new(true)
-                    .mode(file.mode & 0o777 | 0o400);
-                let mut copy = options.open(&target)?;
-                copy.write_all(&file.contents)?;
-                set_past_time(&copy, file.modified)?;
-            } else {
-                fs::create_dir_all(&target)?;
+            // The target of a link may lack its directories.
+            for above in path.ancestors().skip(is_file.into()).map(bytes) {
+                if above != WHOLE && self.tree.version(above).is_none() {
+                    let mode = S_IFDIR;
+                    let version = FileVersion {
+                        mode,
+                        ..FileVersion::default()
+                    };
+                    self.tree.expect(above, Some(version));
+                    self.staged.insert(above.to_owned(), Bytes::new());
+                }
             }
-            self.staged.insert(path.clone(), stamp(&target.metadata()?));
+            if is_file {
+                let seconds = i64::try_from(file.modified).unwrap_or(i64::MAX);
+                let version = FileVersion {
+                    mode: S_IFREG | file.mode & 0o777,
+                    len: file.contents.len() as u64,
+                    modified_ns: seconds.saturating_mul(SECOND_NS),
+                    contents: None,
+                };
+                // The first call drops the original's stamp, even if it has the same size and time.
+                self.tree.expect(key, None);
+                self.tree.expect(key, Some(version));
+                self.staged.insert(key.to_owned(), file.contents.clone());
+            }
         }
         Ok(())
     }
 
-    /// What the command has created, changed or deleted, without the data of files.
-    pub(super) fn changes(&mut self, patterns: &[Vec<u8>]) -> io::Result<Vec<JobFile>> {
-        let scopes = (self.watcher.as_mut())
-            .map_or_else(|| vec![PathBuf::new()], DirectoryWatcher::take_touched);
-        let mut left = Listing::new();
-        for scope in &scopes {
-            left.extend(list(&self.directory, scope)?);
+    /// The contents of the file that a command got at this path. Most are never needed.
+    fn base(&self, path: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        let Some(version) = self
+            .tree
+            .version(path)
+            .filter(|it| it.mode & S_IFMT == S_IFREG)
+        else {
+            return Ok(None);
+        };
+        match (self.staged.get(path), self.originals.get(path)) {
+            (Some(data), _) => contents_of(&data[..], version.len).map(Some),
+            (_, Some(original)) => contents_of(File::open(&original.path)?, version.len).map(Some),
+            _ => Ok(None),
         }
-        let (scopes, left) = self.left.insert((scopes, left));
+    }
+
+    /// What the command has created, changed or deleted: each as the caller gets it, and as
+    /// [`Self::open`] needs it.
+    pub(super) fn changes(
+        &mut self,
+        patterns: &[Vec<u8>],
+    ) -> io::Result<Vec<(JobFile, ResultHeader)>> {
+        let touched = (self.watcher.as_mut())
+            .map_or_else(|| vec![PathBuf::new()], DirectoryWatcher::take_touched);
+        let scopes = Vec::from_iter(touched.iter().map(|it| bytes(it)));
+        let changes = self.tree.changes(&File::open(&self.directory)?, &scopes)?;
+        self.touched = Some(touched);
         let is_wanted = |path: &Path| {
             let matches = |pattern: &Vec<u8>| {
-                let pattern = enclosed(Path::new(OsStr::from_bytes(pattern))).unwrap_or_default();
+                let pattern = enclosed(as_path(pattern)).unwrap_or_default();
                 let glob = glob::Pattern::new(&pattern.to_string_lossy());
                 let mut below = path.ancestors().filter(|it| !it.as_os_str().is_empty());
                 below.any(|it| {
                     it == pattern || glob.as_ref().is_ok_and(|glob| glob.matches_path(it))
                 })
             };
-            !path.as_os_str().is_empty()
-                && !path.iter().any(|it| it == BYTECODE)
-                && (patterns.is_empty() || patterns.iter().any(matches))
+            patterns.is_empty() || patterns.iter().any(matches)
         };
-        let before = |path: &PathBuf| self.staged.get(path).or_else(|| self.code.get(path));
-        let changed = left.iter().filter(|(path, it)| before(path) != Some(it));
-        let deleted = within(&self.code, scopes).chain(&self.staged);
-        let deleted = deleted.filter(|(path, _)| !left.contains_key(*path));
-        let all =
-            (changed.map(|(path, it)| (path, it.0))).chain(deleted.map(|(path, _)| (path, 0)));
         let mut files = Vec::new();
-        for (path, mode) in all {
-            match path.strip_prefix(&self.start) {
-                Ok(name) if is_wanted(name) => {
-                    let target = fs::read_link(self.directory.join(path)).unwrap_or_default();
-                    files.push(JobFile {
-                        path: name.as_os_str().as_bytes().to_owned(),
-                        mode,
-                        contents: target.into_os_string().into_vec().into(),
-                        modified: 0,
-                    });
-                }
-                Err(_) if is_wanted(path) => {
-                    return Err(io::Error::other(format!(
-                        "the command changed {}, which is outside the map's directory; run the map \
-                         from the top of its project",
-                        path.display()
-                    )));
-                }
-                _ => {}
+        for change in changes {
+            let path = as_path(&change.path);
+            let n_common = path
+                .iter()
+                .zip(&self.start)
+                .take_while(|(a, b)| a == b)
+                .count();
+            let upwards = self.start.iter().skip(n_common).map(|_| OsStr::new(".."));
+            let name = PathBuf::from_iter(upwards.chain(path.iter().skip(n_common)));
+            if !name.as_os_str().is_empty() && is_wanted(&name) {
+                let file = JobFile {
+                    path: name.into_os_string().into_vec(),
+                    mode: change.mode,
+                    contents: change.target.clone().into(),
+                    base: match change.base.clone() {
+                        None if change.mode != 0 => self.base(&change.path)?,
+                        base => base,
+                    },
+                    ..JobFile::default()
+                };
+                files.push((file, change));
             }
         }
         Ok(files)
+    }
+
+    /// A change as the caller gets it, and its data if it is a file that comes back.
+    pub(super) fn open(
+        &self,
+        (mut file, mut change): (JobFile, ResultHeader),
+    ) -> io::Result<(JobFile, Option<File>)> {
+        let data = open_result(&File::open(&self.directory)?, &mut change)?;
+        if change.skipped.is_some() {
+            // A caller that does not know the field skips a special file.
+            (file.mode, file.skipped) = (S_IFIFO, change.skipped);
+        }
+        Ok((file, data))
+    }
+}
+
+impl Original {
+    fn at(path: PathBuf) -> io::Result<Self> {
+        let metadata = path.symlink_metadata()?;
+        let target = metadata
+            .is_symlink()
+            .then(|| path.read_link())
+            .transpose()?;
+        let version = FileVersion {
+            mode: metadata.mode(),
+            len: metadata.len(),
+            modified_ns: metadata.mtime().saturating_mul(SECOND_NS),
+            contents: target.map(|it| it.into_os_string().into_vec()),
+        };
+        Ok(Self { path, version })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
+
+    /// Everything in a directory, with what a write changes.
+    fn list(directory: &Path) -> BTreeMap<PathBuf, (u32, u64, u64, i64, i64)> {
+        let entries = WalkDir::new(directory).into_iter().map(|entry| {
+            let entry = entry.unwrap();
+            let (name, it) = (
+                entry.path().strip_prefix(directory),
+                entry.metadata().unwrap(),
+            );
+            let stamp = match it.is_dir() {
+                true => (it.mode(), 0, 0, 0, 0),
+                false => (it.mode(), it.ino(), it.len(), it.ctime(), it.ctime_nsec()),
+            };
+            (name.unwrap().to_owned(), stamp)
+        });
+        entries.collect()
+    }
 
     #[test]
     fn changes_are_reported_and_the_next_command_sees_none_of_them() {
@@ -336,6 +371,7 @@ mod tests {
             mode: 0o100_644,
             contents: "1".into(),
             modified: u64::MAX,
+            ..JobFile::default()
         };
         for (written, patterns, expected) in [
             ("in/x", &[][..], &["in/x"][..]),
@@ -345,12 +381,14 @@ mod tests {
             ("last.out", &[b"*.out".to_vec()], &["last.out"]),
         ] {
             let directory = workspace.prepare(std::slice::from_ref(&input)).unwrap();
-            assert_eq!(list(&directory, "".as_ref()).unwrap().len(), 4);
+            assert_eq!(list(&directory).len(), 4);
             let read = |name| fs::read_to_string(directory.join(name)).unwrap();
             assert_eq!([read("script"), read("in/x")], ["a", "1"]);
             fs::write(directory.join(written), "2").unwrap();
             let changes = workspace.changes(patterns).unwrap();
-            let names = changes.iter().map(|it| str::from_utf8(&it.path).unwrap());
+            let names = changes
+                .iter()
+                .map(|(it, _)| str::from_utf8(&it.path).unwrap());
             assert_eq!(Vec::from_iter(names), expected);
         }
     }
@@ -393,22 +431,20 @@ mod tests {
                 });
                 rng.choice(steps).unwrap().replace('A', &a).replace('B', &b)
             });
-            let before = list(&directory, "".as_ref()).unwrap();
+            let before = list(&directory);
             run(&script.join("; "));
-            let after = list(&directory, "".as_ref()).unwrap();
-            let expected = before
-                .keys()
-                .chain(after.keys())
-                .filter(|it| before.get(*it) != after.get(*it));
-            let expected = std::collections::BTreeSet::from_iter(
-                expected.map(|it| it.as_os_str().as_bytes().to_owned()),
+            let after = list(&directory);
+            // Only the highest of the deleted paths is reported.
+            let is_highest = |it: &Path| it.parent().is_some_and(|it| after.contains_key(it));
+            let changed = (before.keys().chain(after.keys()))
+                .filter(|it| before.get(*it) != after.get(*it) && is_highest(it));
+            let changes = workspace.changes(&[]).unwrap();
+            let changes = BTreeSet::from_iter(changes.into_iter().map(|(it, _)| it.path));
+            assert_eq!(
+                changes,
+                changed.map(|it| bytes(it).to_owned()).collect(),
+                "{script:?}"
             );
-            let changes = workspace
-                .changes(&[])
-                .unwrap()
-                .into_iter()
-                .map(|it| it.path);
-            assert_eq!(expected, changes.collect(), "{script:?}");
         }
         assert!(workspace.watcher.is_some() && workspace.n_directories == 1);
     }

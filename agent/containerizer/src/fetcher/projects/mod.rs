@@ -8,13 +8,14 @@ mod download;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, BufReader, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use allotment_images::remove::remove_all;
 use allotment_projects::checkout::Checkout;
+use allotment_projects::internal::{RESUMED_FILE, resume};
 use allotment_projects::manifest::{MANIFEST_LEN_MAX, Manifest};
 use allotment_projects::task::{MANIFEST_FILE, PROJECT_DIRECTORY, ProjectGrant};
 use tokio::task::spawn_blocking;
@@ -141,6 +142,16 @@ impl Projects {
         as_user(lent.user.as_ref(), || {
             lent.checkout.update(&root, &manifest, &read)
         })?;
+        match open_in(sandbox, RESUMED_FILE, 0) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            archive => {
+                let mut archive = BufReader::new(archive?);
+                as_user(lent.user.as_ref(), || {
+                    resume(&mut lent.checkout, &root, &mut archive)
+                })?;
+                fs::remove_file(sandbox.join(RESUMED_FILE))?;
+            }
+        }
         if lent.has_results {
             // After a restart, the agent finds the results by comparing the files with this.
             let path = sandbox.join(MANIFEST_FILE);

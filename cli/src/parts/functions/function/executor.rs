@@ -11,6 +11,7 @@ use allotment_functions::archive::{self, Packer};
 use allotment_functions::executor::origin::{CallerOrigin, DirectoryIdentity, ORIGIN_VARIABLE};
 use allotment_functions::executor::relay::{ExecutorLink, ExecutorRelay, RelayEnd, ReturnedFiles};
 use allotment_functions::internal::definition::{Code, Definition, PYTHON_RUNTIME};
+use allotment_functions::internal::result_files;
 use allotment_functions::link::LinkError;
 use allotment_security::Credentials;
 use anyhow::Context as _;
@@ -293,6 +294,7 @@ pub(super) async fn run(
     let greeting = json!({
         "name": function.name,
         "root": root.to_string_lossy(),
+        "has_omissions": function.project.as_ref().is_some_and(SentProject::has_omissions),
         "url": api.url,
         "memory_mib": function.definition.memory_mib,
     });
@@ -300,6 +302,9 @@ pub(super) async fn run(
         ReturnedFiles::new(root, started_ns),
         Some(function.create(api).await?),
     );
+    if let Some(project) = &function.project {
+        (result_files::of_executor(&mut files).followed).clone_from(&project.followed);
+    }
     let serve = async {
         while let Some(link) = next.take() {
             match relay.run(link, &greeting.to_string(), &mut files).await {

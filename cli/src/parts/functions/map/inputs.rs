@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use allotment_functions::archive::{self, Packer, enclosed};
 use allotment_functions::internal::definition::PAYLOAD_LEN_MAX;
+use allotment_functions::internal::result_files::ResultFiles;
 use allotment_functions::job::JobSpec;
 use allotment_functions::map::joblog::{FinishedItems, StoredAt};
 use allotment_functions::map::sources::{Grouping, InputSink, Source, Sources, Values};
@@ -309,6 +310,27 @@ impl MapInputs {
             self.uploads = Uploads::with_project(snapshot.manifest.clone(), start.to_owned());
         }
         Ok(sent)
+    }
+
+    /// The receiver of the commands' files. They go to the project if the current directory is in it.
+    pub(super) fn result_files(
+        &self,
+        project: Option<&SentProject>,
+        is_durable: bool,
+    ) -> ResultFiles {
+        let submitted_ns = project.map_or_else(
+            || allotment_framework_sdk::runtime::now().as_nanos(),
+            |it| it.submitted_ns,
+        );
+        let mut files = ResultFiles::new(".".into(), submitted_ns, is_durable);
+        if let (Some(project), Ok(current)) = (project, std::env::current_dir())
+            && let Ok(start) = current.strip_prefix(&project.snapshot.root)
+        {
+            files = ResultFiles::new(project.snapshot.root.clone(), submitted_ns, is_durable);
+            (files.start, files.followed) = (start.to_owned(), project.followed.clone());
+        }
+        files.follow_links_of(&self.uploads);
+        files
     }
 
     /// Packs the files that the command names, and those of `--send`.

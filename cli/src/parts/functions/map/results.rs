@@ -9,13 +9,14 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use allotment_functions::internal::result_files::ResultFiles;
 use allotment_functions::job::JobExit;
 use allotment_functions::link::{CallOutcome, LinkError, MapFunctionStatus};
 use allotment_functions::map::body::{ResultBody, Spool};
-use allotment_functions::map::download::{DownloadNote, Downloads};
 use allotment_functions::map::halt::HaltPolicy;
 use allotment_functions::map::joblog::{FinishedItems, JobLog, JobLogEntry, PrintMark, StoredAt};
 use allotment_functions::map::{Consumer, MapFlow, MapResult, WINDOW_MAX};
+use allotment_projects::internal::ResultNote;
 use anyhow::{Context as _, ensure};
 use tokio::time::Instant;
 
@@ -27,6 +28,7 @@ use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::output::{self, OutputFormat};
 use crate::parts::functions::client::api::FunctionsApi;
+use crate::queue::project::SentProject;
 
 const DEFAULT_RETRIES: u32 = 2;
 /// Further results that wait for an earlier one go to a temporary file.
@@ -52,8 +54,8 @@ pub(super) struct MapResults {
     ctx: CliContext,
     pub(super) progress: MapProgress,
     printer: ResultPrinter,
-    pub(super) downloads: Downloads,
-    notes: LimitedNotes<DownloadNote>,
+    files: ResultFiles,
+    notes: LimitedNotes<ResultNote>,
     joblog: Option<JobLog>,
     /// Since when the job log has had changes that are not on disk.
     unsynced_since: Option<Instant>,
@@ -82,6 +84,7 @@ impl MapResults {
         ctx: &CliContext,
         args: &MapArgs,
         inputs: &MapInputs,
+        project: Option<&SentProject>,
     ) -> anyhow::Result<(Self, FinishedItems)> {
         let (mut joblog, mut finished) = (None, FinishedItems::default());
         if let Some(path) = &args.joblog {
@@ -101,7 +104,7 @@ impl MapResults {
             notes: LimitedNotes::new(progress.bar()),
             progress,
             printer: ResultPrinter::new(args.is_function(), ctx.output == OutputFormat::Json),
-            downloads: Downloads::new(".".into(), joblog.is_some()),
+            files: inputs.result_files(project, joblog.is_some()),
             joblog,
             unsynced_since: None,
             retries: args.retries,
@@ -155,15 +158,10 @@ impl MapResults {
         }
         let failure = self.failure(&outcome);
         if !self.printer.is_function {
-            body = self.downloads.extract(
-                body,
-                (item.number, failure.is_none()),
-                !outcome.is_error,
-            )?;
-            self.downloads
-                .notes
-                .drain(..)
-                .for_each(|note| self.notes.add(&note));
+            let end = (item.number, failure.is_none());
+            let (rest, notes) = self.files.extract(body, end, !outcome.is_error)?;
+            notes.iter().for_each(|note| self.notes.add(note));
+            body = rest;
         } else if outcome.is_error {
             body = ResultBody::default();
             body.push(outcome.payload.clone());

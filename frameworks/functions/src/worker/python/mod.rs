@@ -6,7 +6,6 @@ mod setup;
 
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
-use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,7 +53,7 @@ struct PythonProcess {
     /// The records of the next part of a result.
     unsent: BytesMut,
     /// The copy of the caller's files, and its changes.
-    copy: Option<(PathBuf, Workspace)>,
+    copy: Option<Workspace>,
     /// It distinguishes this worker's version of a file from the others.
     number: u64,
     timeout: Duration,
@@ -93,7 +92,7 @@ impl PythonProcess {
             buffers: [vec![0; PIPE_LEN], vec![0; PIPE_LEN]],
             calls: Arc::clone(calls),
             unsent: BytesMut::new(),
-            copy: copy.map(|top| (top.clone(), Workspace::in_place(top))),
+            copy: copy.map(Workspace::in_place),
             number: crc32fast::hash(program.settings.path.as_bytes()).into(),
             timeout: Duration::from_secs(program.settings.timeout_secs.into()),
         })
@@ -102,7 +101,7 @@ impl PythonProcess {
     async fn serve(mut self) -> io::Result<ExitStatus> {
         self.await_start().await?;
         // This follows the start, because building an environment can leave files in the project.
-        if let Some((_, workspace)) = &mut self.copy {
+        if let Some(workspace) = &mut self.copy {
             workspace.keep_changes()?;
         }
         let calls = Arc::clone(&self.calls);
@@ -279,15 +278,14 @@ impl PythonProcess {
     }
 
     async fn send_files(&mut self, call: &CurrentCall) -> io::Result<()> {
-        let Some((top, workspace)) = &mut self.copy else {
-            return Ok(());
-        };
-        let (files, top) = (workspace.keep_changes()?, top.clone());
+        let files = self.copy.as_mut().map(Workspace::keep_changes);
+        let files = files.transpose()?.unwrap_or_default();
         if files.is_empty() {
             return Ok(());
         }
         for file in files {
-            for piece in file_records(&top, file)? {
+            let opened = self.copy.as_ref().map(|it| it.open(file)).transpose()?;
+            for piece in opened.into_iter().flat_map(file_records) {
                 let part = JobOutput {
                     records: vec![piece?],
                 };

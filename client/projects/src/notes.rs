@@ -1,0 +1,74 @@
+//! What a delivery tells the user.
+
+use std::path::PathBuf;
+
+use crate::replaced::KEPT_DAYS;
+
+const NOTES_MAX: usize = 10;
+
+/// How the user's directory differs from what the command has left. The second path is where the
+/// command's version is.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ResultNote {
+    #[error("{} stays, because it is not the version that the command got; the command's version is {}", .0.display(), .1.display())]
+    Conflict(PathBuf, PathBuf),
+    #[error("{} is unchanged, because its command failed; that command's version is {}", .0.display(), .1.display())]
+    Failed(PathBuf, PathBuf),
+    #[error("{} is saved as {}, because a command may not add to the hidden files of a home directory or to .ssh", .0.display(), .1.display())]
+    Hidden(PathBuf, PathBuf),
+    #[error("{} is saved as {}, because you have a file or a link in the place of one of its directories", .0.display(), .1.display())]
+    Blocked(PathBuf, PathBuf),
+    #[error("the earlier result {} is replaced{}, and stays in {} for {KEPT_DAYS} days", path.display(), with_others(*n_others), directory.display())]
+    Replaced {
+        path: PathBuf,
+        n_others: usize,
+        directory: PathBuf,
+    },
+    #[error("the command deleted its copy of {}, and yours stays", .0.display())]
+    NotDeleted(PathBuf),
+    #[error("{} does not come back ({})", .0.display(), .1)]
+    Skipped(PathBuf, String),
+    #[error("there are {0} more notes like these")]
+    More(usize),
+}
+
+fn with_others(n: usize) -> String {
+    match n {
+        0 => String::new(),
+        n => format!(", like {n} more"),
+    }
+}
+
+/// What a delivery has done.
+#[derive(Debug, Default)]
+pub struct ResultReport {
+    pub n_files: u64,
+    pub len: u64,
+    pub notes: Vec<ResultNote>,
+}
+
+impl ResultReport {
+    /// Adds a note, or only counts it if there are many.
+    pub(crate) fn note(&mut self, note: ResultNote) {
+        let is_full = self.notes.len() >= NOTES_MAX;
+        match self.notes.last_mut() {
+            Some(ResultNote::More(n)) => *n += 1,
+            _ if is_full => self.notes.push(ResultNote::More(1)),
+            _ => self.notes.push(note),
+        }
+    }
+
+    /// All replaced results share the first note, so that no limit hides where they are.
+    pub(crate) fn note_replaced(&mut self, path: PathBuf, directory: PathBuf) {
+        if let Some(ResultNote::Replaced { n_others, .. }) = self.notes.first_mut() {
+            *n_others += 1;
+            return;
+        }
+        let note = ResultNote::Replaced {
+            path,
+            n_others: 0,
+            directory,
+        };
+        self.notes.insert(0, note);
+    }
+}

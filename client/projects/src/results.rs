@@ -1,0 +1,420 @@
+//! Writes a command's results into the user's directory, for every kind of command.
+//!
+//! A result destroys only the version that its command got. Otherwise both versions stay. Repeating
+//! a delivery changes nothing.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Read, Write as _};
+use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
+
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, RenameFlags, renameat_with};
+use rustix::io::Errno;
+
+use crate::archive::{self, EntryData, ResultHeader};
+use crate::delivery::{DeliveryError, ResultOrigin};
+use crate::digest::read_chunks;
+use crate::files::{self, FileStamp, as_path};
+use crate::notes::{ResultNote, ResultReport};
+use crate::omission::{self, OmissionCause, TEMPORARY_PREFIX};
+use crate::{replaced, result_mark};
+
+/// Makes the last check and the rename of a file one step among this process's deliveries. There
+/// are many locks, so that a hung file server stops few other users.
+static RENAMES: [Mutex<()>; 256] = [const { Mutex::new(()) }; 256];
+/// The queue does not know its users' homes, so it recognizes one by these.
+const HOME_MARKERS: [&[u8]; 4] = [b".bash_profile", b".bashrc", b".profile", b".ssh"];
+
+/// The user's directory.
+#[derive(Debug)]
+pub struct ResultDirectory {
+    root: File,
+    is_home: bool,
+    has_expired: bool,
+    /// Whether files are on disk when their delivery has finished.
+    pub is_durable: bool,
+    /// The links that the commands got as directories. No other link is followed.
+    pub followed: BTreeSet<PathBuf>,
+}
+
+/// The delivery of one command's results.
+#[derive(Debug)]
+pub struct ResultDelivery<'a> {
+    directory: &'a mut ResultDirectory,
+    origin: &'a ResultOrigin,
+    /// Whether the results replace nothing, so that the command can run again on its inputs.
+    pub is_of_failure: bool,
+    /// The name of a file until it is complete.
+    draft: Vec<u8>,
+    /// The directories that have new entries.
+    changed: BTreeSet<Vec<u8>>,
+    report: ResultReport,
+}
+
+/// What a name in the user's directory holds.
+struct ExistingFile {
+    stamp: FileStamp,
+    /// As in a manifest. `None` if it cannot be compared.
+    contents: Option<Vec<u8>>,
+    /// The task that has delivered exactly these contents.
+    origin: Option<ResultOrigin>,
+}
+
+/// What becomes of a result whose name is taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Placement {
+    Replace,
+    /// It takes the name, and the earlier result is kept for a while.
+    KeepEarlier,
+    AlreadyThere,
+    NextName,
+}
+
+impl ExistingFile {
+    fn read(directory: &File, name: &[u8], stamp: FileStamp) -> Self {
+        let mut origin = None;
+        let contents = match stamp.kind() {
+            FileType::Symlink => files::read_link(directory, name).ok(),
+            FileType::RegularFile => (files::open_entry(directory, name, OFlags::RDONLY).ok())
+                .and_then(|file| {
+                    let contents = read_chunks(&file, stamp.len, |_| Ok(())).ok()?;
+                    origin = result_mark::read(&file, &contents);
+                    Some(contents)
+                }),
+            _ => None,
+        };
+        Self {
+            stamp,
+            contents,
+            origin,
+        }
+    }
+
+    /// `base` is the version that the command got, and `contents` the one that it has left.
+    fn placement(&self, origin: &ResultOrigin, base: Option<&[u8]>, contents: &[u8]) -> Placement {
+        let is_equal = self.contents.as_deref() == Some(contents);
+        let (is_sibling, is_earlier) = match &self.origin {
+            Some(it) if it.submitted_ns == origin.submitted_ns => (it != origin, it == origin),
+            Some(_) => (
+                false,
+                self.stamp.changed_ns < origin.submitted_ns.cast_signed(),
+            ),
+            None => (false, false),
+        };
+        let is_seen = !is_sibling && base.is_some() && self.contents.as_deref() == base;
+        match (is_earlier, is_equal) {
+            _ if is_seen => Placement::Replace,
+            // The new mark keeps the other jobs of its array from taking the name.
+            (true, true) => Placement::Replace,
+            (true, false) => Placement::KeepEarlier,
+            (false, true) => Placement::AlreadyThere,
+            (false, false) => Placement::NextName,
+        }
+    }
+}
+
+impl ResultDirectory {
+    /// # Errors
+    /// The process has too many open files.
+    pub fn new(root: &File) -> Result<Self, DeliveryError> {
+        let id = |stat: rustix::fs::Stat| (stat.st_dev, stat.st_ino);
+        let home = std::env::home_dir().and_then(|it| rustix::fs::stat(it).ok());
+        let has = |name: &&[u8]| FileStamp::at(root, name).is_ok_and(|it| it.is_some());
+        Ok(Self {
+            is_home: home.is_some_and(|it| rustix::fs::fstat(root).map(id) == Ok(id(it)))
+                || HOME_MARKERS.iter().any(has),
+            root: root.try_clone().map_err(at(b"."))?,
+            has_expired: false,
+            is_durable: true,
+            followed: BTreeSet::new(),
+        })
+    }
+
+    pub fn begin<'a>(&'a mut self, origin: &'a ResultOrigin) -> ResultDelivery<'a> {
+        let ResultOrigin {
+            label,
+            submitted_ns,
+        } = origin;
+        ResultDelivery {
+            directory: self,
+            origin,
+            is_of_failure: false,
+            draft: format!("{TEMPORARY_PREFIX}{label}-{submitted_ns}.part").into_bytes(),
+            changed: BTreeSet::new(),
+            report: ResultReport::default(),
+        }
+    }
+
+    /// Delivers an archive. An empty input has no results.
+    ///
+    /// # Errors
+    /// The archive is damaged, or a file cannot be written.
+    pub fn unpack(
+        &mut self,
+        archive: &mut dyn Read,
+        origin: &ResultOrigin,
+    ) -> Result<ResultReport, DeliveryError> {
+        let mut delivery = self.begin(origin);
+        if archive::read_start(archive).map_err(at(b"."))? {
+            while let Some(header) = ResultHeader::read(archive).map_err(at(b"."))? {
+                let mut data = EntryData::new(archive, header.len).map_err(at(&header.path))?;
+                delivery.add(&header, &mut data)?;
+                io::copy(&mut data, &mut io::sink()).map_err(at(&header.path))?;
+            }
+        }
+        Ok(delivery.finish())
+    }
+}
+
+fn at(path: &[u8]) -> impl Fn(io::Error) -> DeliveryError {
+    move |error| DeliveryError {
+        path: as_path(path).to_owned(),
+        error,
+    }
+}
+
+/// Renames, and fails with `EEXIST` if `must_be_new` and the name is taken. NFS cannot check that.
+fn rename(from: (&File, &[u8]), to: (&File, &[u8]), must_be_new: bool) -> Result<(), Errno> {
+    let rename = |flags| renameat_with(from.0, from.1, to.0, to.1, flags);
+    match must_be_new.then(|| rename(RenameFlags::NOREPLACE)) {
+        None | Some(Err(Errno::INVAL)) => rename(RenameFlags::empty()),
+        Some(renamed) => renamed,
+    }
+}
+
+impl ResultDelivery<'_> {
+    /// Delivers one change. A file has all of `data`, of which `header.len` is the upper limit.
+    ///
+    /// # Errors
+    /// The data cannot be read, or the file cannot be written.
+    pub fn add(&mut self, header: &ResultHeader, data: &mut dyn Read) -> Result<(), DeliveryError> {
+        self.try_add(header, data).map_err(at(&header.path))
+    }
+
+    pub fn finish(self) -> ResultReport {
+        for path in self.changed.iter().filter(|_| self.directory.is_durable) {
+            let root = self.directory.root.try_clone();
+            let mut prefix = Vec::new();
+            let directory =
+                files::names(path)
+                    .filter(|it| !it.is_empty())
+                    .fold(root, |it, name| {
+                        prefix = files::join(&prefix, name);
+                        self.open(&it?, name, &prefix)
+                    });
+            // Not every network file system can sync a directory, and the files are synced.
+            let _ = directory.and_then(|it| it.sync_all());
+        }
+        self.report
+    }
+
+    fn try_add(&mut self, header: &ResultHeader, data: &mut dyn Read) -> io::Result<()> {
+        if !files::is_enclosed(&header.path) {
+            return Err(io::Error::other("it is outside the directory"));
+        }
+        let (path, kind) = (
+            as_path(&header.path).to_owned(),
+            FileType::from_raw_mode(header.mode),
+        );
+        let cause = match kind {
+            // A file in `.git` could make Git run a program.
+            _ if files::names(&header.path).any(omission::is_internal) => {
+                Some(OmissionCause::Internal)
+            }
+            FileType::RegularFile | FileType::Symlink | FileType::Directory => None,
+            _ => (header.mode != 0).then_some(OmissionCause::SpecialFile),
+        };
+        if let Some(cause) = (header.skipped.clone()).or_else(|| cause.map(|it| it.to_string())) {
+            self.report.note(ResultNote::Skipped(path, cause));
+            return Ok(());
+        }
+        if header.mode == 0 {
+            self.report.note(ResultNote::NotDeleted(path));
+            return Ok(());
+        }
+        // A new file there could let somebody log in, or run at the next login.
+        let is_guarded = |(n, name): (usize, &[u8])| {
+            name == b".ssh" || n == 0 && self.directory.is_home && name.starts_with(b".")
+        };
+        let guarded = files::names(&header.path).enumerate().position(is_guarded);
+        let guarded = guarded.filter(|_| header.base.is_none());
+        if kind.is_dir() {
+            return self.enter(&header.path, guarded).map(drop);
+        }
+        let (parent, name) = files::split(&header.path);
+        let (directory, directory_path) = self.enter(parent, guarded)?;
+        let draft = self.draft.clone();
+        let remove_draft = || rustix::fs::unlinkat(&directory, &*draft, AtFlags::empty());
+        let first = usize::from(guarded == Some(files::names(&header.path).count() - 1));
+        let written = match self.write_draft(&directory, header, data) {
+            // A crash has left it.
+            Err(error)
+                if error.kind() == io::ErrorKind::AlreadyExists && remove_draft().is_ok() =>
+            {
+                self.write_draft(&directory, header, data)
+            }
+            written => written,
+        };
+        let placed = written.and_then(|contents| {
+            self.place(
+                (&directory, &directory_path),
+                (name, first),
+                header,
+                &contents,
+            )
+        });
+        let _already_renamed = remove_draft();
+        let placed = files::join(&directory_path, &placed?);
+        if placed != header.path {
+            let note = match guarded {
+                Some(_) => ResultNote::Hidden,
+                None if directory_path != parent => ResultNote::Blocked,
+                None if self.is_of_failure => ResultNote::Failed,
+                None => ResultNote::Conflict,
+            };
+            self.report.note(note(path, as_path(&placed).to_owned()));
+        }
+        self.changed.insert(directory_path);
+        self.report.n_files += 1;
+        Ok(())
+    }
+
+    /// Opens a directory's entry, which has this path.
+    fn open(&self, parent: &File, name: &[u8], path: &[u8]) -> io::Result<File> {
+        if self.directory.followed.contains(as_path(path)) {
+            let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+            return Ok(rustix::fs::openat(parent, name, flags, Mode::empty())?.into());
+        }
+        files::open_entry(parent, name, OFlags::DIRECTORY)
+    }
+
+    /// Opens or creates a directory, and returns it with its path. That differs if the user has a
+    /// file or a link in its place, and at the depth `guarded`.
+    fn enter(&mut self, wanted: &[u8], guarded: Option<usize>) -> io::Result<(File, Vec<u8>)> {
+        let (mut directory, mut path) = (self.directory.root.try_clone()?, Vec::new());
+        let origin = self.origin;
+        'names: for (depth, name) in files::names(wanted).filter(|it| !it.is_empty()).enumerate() {
+            for name in origin
+                .versions_of(name)
+                .skip((guarded == Some(depth)).into())
+            {
+                match rustix::fs::mkdirat(&directory, &*name, files::permissions(0o777)) {
+                    Ok(()) => drop(self.changed.insert(path.clone())),
+                    Err(Errno::EXIST) => {}
+                    Err(errno) => return Err(errno.into()),
+                }
+                let below = files::join(&path, &name);
+                match self.open(&directory, &name, &below) {
+                    Err(error) if files::is_no_directory(&error) => {}
+                    opened => {
+                        (directory, path) = (opened?, below);
+                        result_mark::write_on_directory(&directory);
+                        continue 'names;
+                    }
+                }
+            }
+            return Err(Errno::NOTDIR.into());
+        }
+        Ok((directory, path))
+    }
+
+    /// Writes a file or link under its temporary name, and returns its contents as in a manifest.
+    fn write_draft(
+        &mut self,
+        directory: &File,
+        header: &ResultHeader,
+        data: &mut dyn Read,
+    ) -> io::Result<Vec<u8>> {
+        if FileType::from_raw_mode(header.mode).is_symlink() {
+            rustix::fs::symlinkat(&*header.target, directory, &*self.draft)?;
+            return Ok(header.target.clone());
+        }
+        let mut file = files::create_entry(directory, &self.draft, header.mode | 0o400)?;
+        if !std::mem::replace(&mut self.directory.has_expired, true) {
+            let now_ns = FileStamp::of(&file)?.changed_ns;
+            let _tried_again_next_time = replaced::expire(&self.directory.root, now_ns);
+        }
+        let contents = read_chunks(data, header.len, |chunk| {
+            self.report.len += chunk.len() as u64;
+            file.write_all(chunk)
+        })?;
+        result_mark::write(&file, self.origin, &contents);
+        if header.base.is_some() {
+            // The umask is for new files. A file system without permissions rejects this.
+            let _ = rustix::fs::fchmod(&file, files::permissions(header.mode | 0o400));
+        }
+        if self.directory.is_durable {
+            file.sync_all()?;
+        }
+        Ok(contents)
+    }
+
+    /// Renames the draft to the first version of `name` that loses nothing, and returns that. The
+    /// versions before `first` are not tried.
+    fn place(
+        &mut self,
+        (directory, directory_path): (&File, &[u8]),
+        (name, first): (&[u8], usize),
+        header: &ResultHeader,
+        contents: &[u8],
+    ) -> io::Result<Vec<u8>> {
+        let lock = &RENAMES[crc32fast::hash(&header.path) as usize % RENAMES.len()];
+        let origin = self.origin;
+        for (n, name) in origin.versions_of(name).enumerate().skip(first) {
+            // The second attempt sees what another job has just delivered, which may be the same.
+            for _ in 0..2 {
+                let stamp = FileStamp::at(directory, &name)?;
+                let placement = stamp.map_or(Placement::Replace, |stamp| {
+                    let existing = ExistingFile::read(directory, &name, stamp);
+                    let is_kept = self.is_of_failure && n == 0;
+                    match is_kept && existing.contents.as_deref() != Some(contents) {
+                        true => Placement::NextName,
+                        false => existing.placement(
+                            origin,
+                            header.base.as_deref().filter(|_| n == 0),
+                            contents,
+                        ),
+                    }
+                });
+                match placement {
+                    Placement::AlreadyThere => return Ok(name),
+                    Placement::NextName => break,
+                    Placement::Replace | Placement::KeepEarlier => {}
+                }
+                let _renaming = lock.lock().unwrap_or_else(PoisonError::into_inner);
+                if FileStamp::at(directory, &name)? != stamp {
+                    continue;
+                }
+                let keeps_earlier = placement == Placement::KeepEarlier;
+                // That fails behind a link or a mount, where both versions then stay side by side.
+                if keeps_earlier && self.keep(directory, directory_path, &name).is_err() {
+                    break;
+                }
+                // The lock covers neither other processes nor new directories.
+                let must_be_new = stamp.is_none() || keeps_earlier;
+                match rename((directory, &self.draft), (directory, &name), must_be_new) {
+                    Err(Errno::EXIST | Errno::ISDIR) => {}
+                    renamed => return Ok(renamed.map(|()| name)?),
+                }
+            }
+        }
+        Err(Errno::EXIST.into())
+    }
+
+    /// Moves an earlier result out of the way.
+    fn keep(&mut self, directory: &File, directory_path: &[u8], name: &[u8]) -> io::Result<()> {
+        let top = replaced::directory_of(self.origin.submitted_ns);
+        let (kept, kept_path) = self.enter(&files::join(&top, directory_path), None)?;
+        let _done_before = replaced::hide_from_git(&self.directory.root);
+        let is_free = |it: &Vec<u8>| FileStamp::at(&kept, it).is_ok_and(|it| it.is_none());
+        let free = self.origin.versions_of(name).find(is_free);
+        rename((directory, name), (&kept, &free.ok_or(Errno::EXIST)?), true)?;
+        // The directory's time says when it expires.
+        let _ = files::open_directory(&self.directory.root, &top).and_then(|it| files::touch(&it));
+        self.changed.insert(kept_path);
+        let path = files::join(directory_path, name);
+        (self.report).note_replaced(as_path(&path).to_owned(), as_path(&top).to_owned());
+        Ok(())
+    }
+}

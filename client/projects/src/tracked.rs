@@ -1,0 +1,515 @@
+//! A directory whose files are known, so that a listing shows what a command has changed.
+//!
+//! Listing it is far cheaper than copying it, and also shows what the next command lacks. A command
+//! controls the directory's contents, so no access follows a link.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Read};
+use std::mem::MaybeUninit;
+use std::ops::Range;
+use std::time::{Duration, UNIX_EPOCH};
+
+use rustix::fs::{AtFlags, FileType, OFlags, RawDir, fchmod, mkdirat, symlinkat, unlinkat};
+
+use crate::archive::ResultHeader;
+use crate::digest::read_chunks;
+use crate::files::{self, FileStamp, SECOND_NS, permissions};
+use crate::manifest::Manifest;
+use crate::omission::{self, OmissionCause};
+use crate::selection::is_denied_or_gone;
+
+const DIRECTORY_MODE: u32 = 0o755;
+/// The scope that has every path.
+pub const WHOLE: &[u8] = b"";
+
+/// A file, directory or link as a command gets it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FileVersion {
+    /// Its type and permissions, as `stat` reports them.
+    pub mode: u32,
+    pub len: u64,
+    pub modified_ns: i64,
+    /// As in a manifest. A file may lack them, and then its change has no `base`.
+    pub contents: Option<Vec<u8>>,
+}
+
+impl FileVersion {
+    const fn kind(&self) -> FileType {
+        FileType::from_raw_mode(self.mode)
+    }
+}
+
+/// Writes the data of the file at a path.
+type DataSource<'a> = dyn FnMut(&[u8], &FileVersion, &mut File) -> io::Result<()> + 'a;
+
+#[derive(Debug)]
+struct TrackedEntry {
+    version: FileVersion,
+    /// The stamp that it had when it was written.
+    stamp: Option<FileStamp>,
+    /// The last listing that has found it.
+    listing: u64,
+}
+
+/// What a directory should have, and where it may differ from that.
+#[derive(Debug, Default)]
+pub struct TrackedTree {
+    entries: BTreeMap<Vec<u8>, TrackedEntry>,
+    /// The paths at or below which it may differ, if they are known.
+    differing: BTreeSet<Vec<u8>>,
+    knows_differing: bool,
+    /// The entries that are known to be absent.
+    missing: BTreeSet<Vec<u8>>,
+    /// What does not come back, and has been reported.
+    skipped: BTreeSet<Vec<u8>>,
+    n_listings: u64,
+}
+
+/// An entry that a listing has found.
+struct FoundEntry<'a> {
+    parent: &'a File,
+    name: &'a [u8],
+    path: &'a [u8],
+    stamp: FileStamp,
+}
+
+impl FoundEntry<'_> {
+    fn is_directory_with_other_mode(&self) -> bool {
+        self.stamp.kind().is_dir() && self.stamp.mode & 0o7777 != DIRECTORY_MODE
+    }
+
+    fn is_closed_directory(&self) -> bool {
+        self.stamp.kind().is_dir() && self.stamp.mode & 0o500 != 0o500
+    }
+}
+
+/// Visits everything at or below `scope`, parents first. `visit` returns whether to enter a directory.
+fn walk(
+    root: &File,
+    scope: &[u8],
+    visit: &mut dyn FnMut(&FoundEntry<'_>) -> io::Result<bool>,
+) -> io::Result<()> {
+    let mut enters = |parent: &File, name: &[u8], path: &[u8]| match FileStamp::at(parent, name)? {
+        Some(stamp) => {
+            let found = FoundEntry {
+                parent,
+                name,
+                path,
+                stamp,
+            };
+            visit(&found).map(|it| it && stamp.kind().is_dir())
+        }
+        None => Ok(false),
+    };
+    if scope != WHOLE {
+        let (parent, name) = files::split(scope);
+        match files::open_directory(root, parent) {
+            Err(error) if files::is_no_directory(&error) => return Ok(()),
+            parent => {
+                if !enters(&parent?, name, scope)? {
+                    return Ok(());
+                }
+            }
+        }
+    }
+    let (mut pending, mut buffer) = (vec![scope.to_owned()], [MaybeUninit::uninit(); 16 << 10]);
+    while let Some(directory) = pending.pop() {
+        let parent = &files::open_directory(root, &directory)?;
+        let mut entries = RawDir::new(parent, &mut buffer);
+        while let Some(entry) = entries.next().transpose()? {
+            let name = entry.file_name().to_bytes();
+            let path = files::join(&directory, name);
+            if !matches!(name, b"." | b"..") && enters(parent, name, &path)? {
+                pending.push(path);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The paths below a directory other than the top. `0` is the byte after the slash.
+fn below(directory: &[u8]) -> Range<Vec<u8>> {
+    [directory, b"/"].concat()..[directory, b"0"].concat()
+}
+
+/// The directories above a path, without the top.
+fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    memchr::memchr_iter(b'/', path).map(|at| &path[..at])
+}
+
+/// Adds a scope, unless another one has it.
+fn add_scope(scopes: &mut BTreeSet<Vec<u8>>, path: &[u8]) {
+    if !ancestors(path).any(|it| scopes.contains(it)) {
+        scopes.insert(path.to_owned());
+    }
+}
+
+impl TrackedEntry {
+    fn is_untouched(&self, found: &FoundEntry<'_>) -> bool {
+        match found.stamp.kind() {
+            kind if kind != self.version.kind() => false,
+            FileType::Directory => true,
+            FileType::Symlink => {
+                files::read_link(found.parent, found.name).ok() == self.version.contents
+            }
+            _ => self.stamp == Some(found.stamp),
+        }
+    }
+}
+
+impl TrackedTree {
+    /// Makes the next cleaning list everything, because anything may have changed.
+    pub const fn expire(&mut self) {
+        self.knows_differing = false;
+    }
+
+    pub fn version(&self, path: &[u8]) -> Option<&FileVersion> {
+        self.entries.get(path).map(|it| &it.version)
+    }
+
+    /// Says what a path should have. Its directory must be expected too.
+    pub fn expect(&mut self, path: &[u8], version: Option<FileVersion>) {
+        if self.version(path) == version.as_ref() {
+            return;
+        }
+        match version {
+            Some(version) => self.insert(path.to_owned(), version, None),
+            None => drop(self.entries.remove(path)),
+        }
+        if self.knows_differing {
+            add_scope(&mut self.differing, path);
+        }
+    }
+
+    fn insert(&mut self, path: Vec<u8>, version: FileVersion, stamp: Option<FileStamp>) {
+        let entry = TrackedEntry {
+            version,
+            stamp,
+            listing: 0,
+        };
+        self.entries.insert(path, entry);
+    }
+
+    pub(crate) fn expect_manifest(&mut self, manifest: &Manifest) {
+        self.expire();
+        self.entries.retain(|path, _| manifest.get(path).is_some());
+        for entry in &manifest.entries {
+            let version = FileVersion {
+                mode: entry.mode,
+                len: entry.len,
+                modified_ns: entry.modified_ns,
+                contents: Some(entry.contents.clone()),
+            };
+            self.expect(&entry.path, Some(version));
+        }
+    }
+
+    fn within<'a>(
+        &'a self,
+        scope: &[u8],
+    ) -> impl Iterator<Item = (&'a Vec<u8>, &'a TrackedEntry)> + use<'a> {
+        let rest = match scope {
+            WHOLE => self.entries.range::<Vec<u8>, _>(..),
+            _ => self.entries.range(below(scope)),
+        };
+        self.entries.get_key_value(scope).into_iter().chain(rest)
+    }
+
+    /// The expected directories at or below `scope`.
+    pub fn directories(&self, scope: &[u8]) -> impl Iterator<Item = &[u8]> + use<'_> {
+        let directories = self
+            .within(scope)
+            .filter(|(_, it)| it.version.kind().is_dir());
+        directories.map(|(path, _)| &path[..])
+    }
+
+    /// The entries at or below `scope` that the latest listing has not found.
+    fn unlisted(&self, scope: &[u8]) -> impl Iterator<Item = &Vec<u8>> + use<'_> {
+        let entries = self
+            .within(scope)
+            .filter(|(_, it)| it.listing != self.n_listings);
+        entries.map(|(path, _)| path)
+    }
+
+    /// Removes everything that is not exactly as expected.
+    ///
+    /// # Errors
+    /// The directory cannot be changed.
+    pub fn clean(&mut self, root: &File) -> io::Result<()> {
+        let mut scopes = std::mem::take(&mut self.differing);
+        if !std::mem::take(&mut self.knows_differing) {
+            scopes = [WHOLE.to_owned()].into();
+        }
+        for scope in scopes {
+            let mut directories = Vec::new();
+            self.n_listings += 1;
+            walk(root, &scope, &mut |found| {
+                if found.is_directory_with_other_mode() {
+                    reset_mode(found.parent, found.name)?;
+                }
+                match (self.entries.get_mut(found.path)).filter(|it| it.is_untouched(found)) {
+                    Some(entry) => {
+                        entry.listing = self.n_listings;
+                        self.missing.remove(found.path);
+                    }
+                    None if found.stamp.kind().is_dir() => directories.push(found.path.to_owned()),
+                    None => unlinkat(found.parent, found.name, AtFlags::empty())?,
+                }
+                Ok(true)
+            })?;
+            (directories.iter().rev()).try_for_each(|it| files::remove_directory(root, it))?;
+            let missing = Vec::from_iter(self.unlisted(&scope).cloned());
+            self.missing.extend(missing);
+        }
+        self.knows_differing = true;
+        Ok(())
+    }
+
+    /// Makes the directory as expected, and returns the number of entries that it had to write.
+    ///
+    /// # Errors
+    /// Those of `source`, or the directory cannot be changed.
+    pub fn restore(&mut self, root: &File, source: &mut DataSource<'_>) -> io::Result<usize> {
+        if FileStamp::of(root)?.mode & 0o7777 != DIRECTORY_MODE {
+            fchmod(root, permissions(DIRECTORY_MODE))?;
+        }
+        self.clean(root)?;
+        self.expire();
+        let missing = std::mem::take(&mut self.missing);
+        let (mut n_written, mut parent) = (0, (WHOLE, root.try_clone()?));
+        for path in &missing {
+            let Some(entry) = self.entries.get_mut(path) else {
+                continue;
+            };
+            let (directory, name) = files::split(path);
+            if parent.0 != directory {
+                parent = (directory, files::open_directory(root, directory)?);
+            }
+            create(&parent.1, path, &entry.version, source)?;
+            entry.stamp = FileStamp::at(&parent.1, name)?;
+            n_written += 1;
+        }
+        self.knows_differing = true;
+        Ok(n_written)
+    }
+
+    /// What a command has created, changed or deleted. It has touched nothing outside the `scopes`,
+    /// of which none is below another.
+    ///
+    /// # Errors
+    /// The directory cannot be read.
+    pub fn changes(&mut self, root: &File, scopes: &[&[u8]]) -> io::Result<Vec<ResultHeader>> {
+        let (mut changes, mut differing) = (Vec::new(), BTreeSet::new());
+        self.expire();
+        self.n_listings += 1;
+        for scope in scopes {
+            walk(root, scope, &mut |found| {
+                let mut entry = self.entries.get_mut(found.path);
+                if let Some(entry) = &mut entry {
+                    entry.listing = self.n_listings;
+                    if entry.is_untouched(found) && !found.is_closed_directory() {
+                        if found.is_directory_with_other_mode() {
+                            add_scope(&mut differing, found.path);
+                        }
+                        return Ok(true);
+                    }
+                }
+                add_scope(&mut differing, found.path);
+                let change = describe(found, entry.map(|it| &it.version))?;
+                let change =
+                    change.filter(|it| it.skipped.is_none() || !self.skipped.contains(&it.path));
+                let is_sent = change.as_ref().is_some_and(|it| it.skipped.is_none());
+                changes.extend(change);
+                Ok(is_sent)
+            })?;
+        }
+        for scope in scopes {
+            for path in self.unlisted(scope) {
+                // Only the highest of the deleted paths is reported.
+                let parent = self.entries.get(files::split(path).0);
+                if path == scope || parent.is_none_or(|it| it.listing == self.n_listings) {
+                    changes.push(ResultHeader {
+                        path: path.clone(),
+                        ..ResultHeader::default()
+                    });
+                }
+                add_scope(&mut differing, path);
+            }
+        }
+        (self.differing, self.knows_differing) = (differing, true);
+        Ok(changes)
+    }
+
+    /// Expects nothing at or below a path.
+    fn forget(&mut self, scope: &[u8]) {
+        for path in Vec::from_iter(self.within(scope).map(|(path, _)| path.clone())) {
+            self.expect(&path, None);
+        }
+    }
+
+    /// Makes a change that a command has made in another copy of the directory.
+    pub(crate) fn repeat(
+        &mut self,
+        root: &File,
+        change: &ResultHeader,
+        data: &mut dyn Read,
+    ) -> io::Result<()> {
+        let version = FileVersion {
+            mode: change.mode,
+            len: change.len,
+            modified_ns: change.modified_ns,
+            contents: Some(change.target.clone()).filter(|it| !it.is_empty()),
+        };
+        if change.skipped.is_some() {
+            return Ok(());
+        }
+        self.forget(&change.path);
+        self.expect(&change.path, (change.mode != 0).then_some(version));
+        let mut source =
+            |_: &[u8], _: &FileVersion, file: &mut File| io::copy(data, file).map(drop);
+        self.restore(root, &mut source).map(drop)
+    }
+
+    /// Takes a change as the version that the next command gets.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn accept(&mut self, root: &File, change: &ResultHeader) -> io::Result<()> {
+        let mut version = FileVersion {
+            mode: change.mode,
+            contents: Some(change.target.clone()),
+            ..FileVersion::default()
+        };
+        if !version.kind().is_dir() || change.skipped.is_some() {
+            self.expire();
+            self.forget(&change.path);
+        }
+        let mut stamp = None;
+        if change.skipped.is_some() {
+            self.skipped.insert(change.path.clone());
+            return Ok(());
+        } else if let Some(file) = open_result(root, &mut change.clone())? {
+            let _of_another_user = set_past_time(&file, FileStamp::of(&file)?.modified_ns);
+            let now = *stamp.insert(FileStamp::of(&file)?);
+            (version.len, version.modified_ns) = (now.len, now.modified_ns);
+            version.contents = Some(contents_of(file, now.len)?);
+        }
+        if change.mode != 0 {
+            self.insert(change.path.clone(), version, stamp);
+        }
+        Ok(())
+    }
+}
+
+/// The contents of a file with at most `len` bytes, as in a manifest.
+///
+/// # Errors
+/// It cannot be read.
+pub fn contents_of(data: impl Read, len: u64) -> io::Result<Vec<u8>> {
+    read_chunks(data, len, |_| Ok(()))
+}
+
+/// Opens a change's data, if it is a file that comes back. One that cannot be read becomes skipped.
+///
+/// # Errors
+/// The disk fails.
+pub fn open_result(root: &File, change: &mut ResultHeader) -> io::Result<Option<File>> {
+    if !FileType::from_raw_mode(change.mode).is_file() || change.skipped.is_some() {
+        return Ok(None);
+    }
+    let (parent, name) = files::split(&change.path);
+    let parent = files::open_directory(root, parent);
+    match parent.and_then(|it| files::open_entry(&it, name, OFlags::RDONLY)) {
+        Err(error) if is_denied_or_gone(&error) => {
+            (change.len, change.skipped) = (0, Some(OmissionCause::Unreadable.to_string()));
+            Ok(None)
+        }
+        opened => opened.map(Some),
+    }
+}
+
+fn reset_mode(parent: &File, name: &[u8]) -> io::Result<()> {
+    let directory = files::open_entry(parent, name, OFlags::DIRECTORY)?;
+    Ok(fchmod(directory, permissions(DIRECTORY_MODE))?)
+}
+
+/// Sets a time in the past, so that even a write within the same clock tick changes it.
+fn set_past_time(file: &File, wanted_ns: i64) -> io::Result<()> {
+    let stamp = FileStamp::of(file)?;
+    let modified = wanted_ns.min(stamp.changed_ns - SECOND_NS).max(0);
+    file.set_modified(UNIX_EPOCH + Duration::from_nanos(modified.unsigned_abs()))
+}
+
+fn create(
+    parent: &File,
+    path: &[u8],
+    version: &FileVersion,
+    source: &mut DataSource<'_>,
+) -> io::Result<()> {
+    let name = files::split(path).1;
+    if version.kind().is_dir() {
+        mkdirat(parent, name, permissions(DIRECTORY_MODE))?;
+        return reset_mode(parent, name);
+    }
+    if version.kind().is_symlink() {
+        let target = version.contents.as_deref().unwrap_or_default();
+        return Ok(symlinkat(target, parent, name)?);
+    }
+    let mut file = files::create_entry(parent, name, 0o600)?;
+    source(path, version, &mut file)?;
+    fchmod(&file, permissions(version.mode | 0o400))?;
+    set_past_time(&file, version.modified_ns)
+}
+
+/// Whether a file still is this version. One that was written again with the same contents is a
+/// result, which another job of its array must not replace.
+fn is_unchanged(found: &FoundEntry<'_>, version: &FileVersion) -> bool {
+    let digests = || {
+        let file = files::open_entry(found.parent, found.name, OFlags::RDONLY)?;
+        contents_of(file, version.len)
+    };
+    (found.stamp.mode, found.stamp.len) == (version.mode | 0o400, version.len)
+        && found.stamp.modified_ns <= version.modified_ns.max(0)
+        && (version.contents.as_ref()).is_some_and(|it| digests().is_ok_and(|found| found == *it))
+}
+
+/// The change of an entry that may differ from its `base`.
+fn describe(
+    found: &FoundEntry<'_>,
+    base: Option<&FileVersion>,
+) -> io::Result<Option<ResultHeader>> {
+    let FoundEntry {
+        parent,
+        name,
+        path,
+        stamp,
+    } = *found;
+    let mut header = ResultHeader {
+        path: path.to_owned(),
+        mode: stamp.mode,
+        base: (base.filter(|it| !it.kind().is_dir())).and_then(|it| it.contents.clone()),
+        ..ResultHeader::default()
+    };
+    let cause = match stamp.kind() {
+        _ if name == b"__pycache__" => return Ok(None),
+        _ if omission::is_internal(name) => Some(OmissionCause::Internal),
+        _ if found.is_closed_directory() => Some(OmissionCause::Unreadable),
+        FileType::Symlink => {
+            header.target = files::read_link(parent, name)?;
+            None
+        }
+        FileType::RegularFile if base.is_some_and(|it| is_unchanged(found, it)) => return Ok(None),
+        FileType::RegularFile => {
+            (header.len, header.modified_ns) = (stamp.len, stamp.modified_ns);
+            None
+        }
+        FileType::Directory => match files::open_entry(parent, name, OFlags::RDONLY) {
+            Err(error) if is_denied_or_gone(&error) => Some(OmissionCause::Unreadable),
+            opened => opened.map(|_| omission::of_directory(parent, name))?,
+        },
+        _ => Some(OmissionCause::SpecialFile),
+    };
+    header.skipped = cause.map(|it| it.to_string());
+    Ok(Some(header))
+}

@@ -1,0 +1,203 @@
+//! Takes the files out of the results of a map or an executor, and delivers them like a project's.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, Read};
+use std::iter::Peekable;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use allotment_projects::delivery::ResultOrigin;
+use allotment_projects::internal::{ResultDirectory, ResultHeader, ResultNote};
+use anyhow::Context as _;
+use bytes::{Buf as _, Bytes};
+use prost::Message as _;
+
+use crate::archive::enclosed;
+use crate::executor::relay::ReturnedFiles;
+use crate::job::{JobOutput, JobRecord};
+use crate::link::BATCH_LEN;
+use crate::map::body::{ResultBody, Spool};
+use crate::map::upload::Uploads;
+
+/// The receiver of the files of one map or executor.
+#[derive(Debug)]
+pub struct ResultFiles {
+    root: PathBuf,
+    /// It is opened for the first file, because most maps have none.
+    directory: Option<ResultDirectory>,
+    /// The directory below the root in which the commands start.
+    pub start: PathBuf,
+    pub(crate) submitted_ns: u64,
+    is_durable: bool,
+    /// The links that the project has as directories.
+    pub followed: BTreeSet<PathBuf>,
+    /// Those of the inputs, from `start`. Another thread adds them.
+    followed_by_inputs: Arc<Mutex<BTreeSet<PathBuf>>>,
+    spool: Spool,
+}
+
+impl ResultFiles {
+    /// If `is_durable`, files are on disk before their command counts as finished.
+    pub fn new(root: PathBuf, submitted_ns: u64, is_durable: bool) -> Self {
+        Self {
+            root,
+            directory: None,
+            start: PathBuf::new(),
+            submitted_ns,
+            is_durable,
+            followed: BTreeSet::new(),
+            followed_by_inputs: Arc::default(),
+            spool: Spool::default(),
+        }
+    }
+
+    /// Lets results go back through the links that these uploads follow.
+    pub fn follow_links_of(&mut self, uploads: &Uploads) {
+        self.followed_by_inputs = Arc::clone(&uploads.followed);
+    }
+
+    /// Writes the files in a command's result, and returns the rest of it. Only an `is_whole`
+    /// result has complete files. `number` distinguishes its versions from those of other commands.
+    ///
+    /// # Errors
+    /// A file cannot be written.
+    pub fn extract(
+        &mut self,
+        body: ResultBody,
+        (number, is_success): (u64, bool),
+        is_whole: bool,
+    ) -> anyhow::Result<(ResultBody, Vec<ResultNote>)> {
+        if !(body.records()).any(|it| it.is_ok_and(|it| it.file.is_some())) {
+            return Ok((body, Vec::new()));
+        }
+        let directory = match &mut self.directory {
+            Some(directory) => directory,
+            none => {
+                let root = File::open(&self.root);
+                let root = root.with_context(|| format!("cannot open {}", self.root.display()))?;
+                none.insert(ResultDirectory::new(&root)?)
+            }
+        };
+        let links = std::mem::take(
+            &mut *(self.followed_by_inputs.lock()).unwrap_or_else(PoisonError::into_inner),
+        );
+        (directory.followed).extend(links.iter().map(|it| self.start.join(it)));
+        directory.followed.append(&mut self.followed);
+        directory.is_durable = self.is_durable;
+        let origin = ResultOrigin::new(number.to_string(), self.submitted_ns);
+        let mut delivery = directory.begin(&origin);
+        delivery.is_of_failure = !is_success;
+
+        let (mut printed, mut rest, mut rest_len) =
+            (ResultBody::default(), JobOutput::default(), 0);
+        let mut records = body.records().peekable();
+        while let Some(record) = records.next().transpose()? {
+            if let Some(file) = record.file.as_ref().filter(|_| is_whole) {
+                let path = enclosed(&self.start.join(Path::new(OsStr::from_bytes(&file.path))));
+                let path = path.context("a worker has sent a file outside the map's directory")?;
+                let header = ResultHeader {
+                    path: path.into_os_string().into_vec(),
+                    mode: file.mode,
+                    len: body.len(),
+                    target: file.contents.to_vec(),
+                    base: file.base.clone(),
+                    skipped: file.skipped.clone(),
+                    ..ResultHeader::default()
+                };
+                delivery.add(&header, &mut FileData(&mut records, Bytes::new()))?;
+            } else if !record.stdout.is_empty() || !record.stderr.is_empty() {
+                rest_len += record.encoded_len();
+                rest.records.push(record);
+                if rest_len >= BATCH_LEN {
+                    rest_len = 0;
+                    printed.push_to_disk(
+                        &std::mem::take(&mut rest).encode_to_vec(),
+                        &mut self.spool,
+                    )?;
+                }
+            }
+        }
+        printed.push(rest.encode_to_vec().into());
+        Ok((printed, delivery.finish().notes))
+    }
+}
+
+/// The receiver of an executor's files.
+pub const fn of_executor(returned: &mut ReturnedFiles) -> &mut ResultFiles {
+    &mut returned.files
+}
+
+/// The records of data that follow a file's, and the rest of the current one.
+struct FileData<'a, I: Iterator>(&'a mut Peekable<I>, Bytes);
+
+impl<I: Iterator<Item = io::Result<JobRecord>>> Read for FileData<'_, I> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let has_data = |it: &I::Item| !it.as_ref().is_ok_and(|it| it.data.is_empty());
+        if self.1.is_empty()
+            && let Some(record) = self.0.next_if(has_data)
+        {
+            self.1 = record?.data;
+        }
+        (&mut self.1).reader().read(buffer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::libc::{S_IFLNK, S_IFREG};
+
+    use super::*;
+    use crate::job::JobFile;
+
+    fn body(path: &str, mode: u32, text: &'static str) -> ResultBody {
+        let file = JobFile {
+            path: path.into(),
+            mode,
+            contents: text.into(),
+            ..JobFile::default()
+        };
+        let records = vec![
+            JobRecord {
+                stdout: "printed".into(),
+                ..JobRecord::default()
+            },
+            JobRecord {
+                file: Some(file),
+                ..JobRecord::default()
+            },
+            JobRecord {
+                data: text.into(),
+                ..JobRecord::default()
+            },
+        ];
+        let mut body = ResultBody::default();
+        body.push(JobOutput { records }.encode_to_vec().into());
+        body
+    }
+
+    #[test]
+    fn no_version_is_lost_and_nothing_leaves_the_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut downloads = ResultFiles::new(directory.path().to_owned(), 0, true);
+        let mut extract = |body, end, is_whole| downloads.extract(body, end, is_whole);
+        for (number, text, n_notes) in [(1, "a", 0), (2, "a", 0), (3, "b", 1)] {
+            let (rest, notes) = extract(body("d/x", S_IFREG, text), (number, true), true).unwrap();
+            assert_eq!((rest.records().count(), notes.len()), (1, n_notes));
+        }
+        let (_, notes) = extract(body("d/x", 0, ""), (4, true), true).unwrap();
+        assert_eq!(notes, [ResultNote::NotDeleted("d/x".into())]);
+        extract(body("up", S_IFLNK, ".."), (5, true), true).unwrap();
+        extract(body("up/x", S_IFREG, "c"), (5, true), true).unwrap();
+        extract(body("cut", S_IFREG, "a"), (6, false), false).unwrap();
+        assert!(extract(body("../x", S_IFREG, ""), (7, true), true).is_err());
+        let read = |name| std::fs::read_to_string(directory.path().join(name)).unwrap();
+        assert_eq!(["d/x", "d/x.~3~", "up.~5~/x"].map(read), ["a", "b", "c"]);
+        assert_eq!(
+            walkdir::WalkDir::new(directory.path()).into_iter().count(),
+            7
+        );
+    }
+}
