@@ -79,7 +79,7 @@ enum JobCommand {
     Rm {
         #[command(flatten)]
         act: JobActionArgs,
-        /// Also delete the output of finished jobs that waits for `allot job fetch`
+        /// Also delete the output that waits for `allot job fetch`, and what running jobs have written
         #[arg(long)]
         discard_output: bool,
     },

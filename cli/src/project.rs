@@ -1,19 +1,23 @@
 //! `allot project`: what a directory would send, and the snapshots that the queue stores.
 
-use std::path::PathBuf;
+use std::fs::File;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use allotment_batch::internal::project::SnapshotView;
+use allotment_projects::delivery::ResultOrigin;
 use allotment_projects::format_size;
+use allotment_projects::internal::ResultDirectory;
 use allotment_projects::omission::OmissionCause;
 use anyhow::Context as _;
 use serde::Serialize;
 use serde_json::json;
 
 use crate::context::CliContext;
+use crate::exit::{CliError, usage};
 use crate::output::{self, OutputFormat, TableCell, TableRow, WatchArgs};
-use crate::queue::connect;
 use crate::queue::project::{ProjectFlags, choose, take_snapshot};
+use crate::queue::{connect, results};
 
 /// Arguments of `allot project`.
 #[derive(Debug, clap::Args)]
@@ -28,6 +32,16 @@ enum ProjectCommand {
     ///
     /// Example: `allot project show`
     Show {
+        /// Project directory
+        #[arg(default_value = ".", value_name = "DIR", value_hint = clap::ValueHint::DirPath)]
+        directory: PathBuf,
+    },
+    /// Bring back the files of an `allot run` that could not deliver them, or that was killed
+    ///
+    /// Example: `allot project fetch run-python3.4711`
+    Fetch {
+        /// Task id, or a prefix of one, as in `allot task list --all`
+        task: String,
         /// Project directory
         #[arg(default_value = ".", value_name = "DIR", value_hint = clap::ValueHint::DirPath)]
         directory: PathBuf,
@@ -81,6 +95,7 @@ impl TableRow for SnapshotView {
 pub(crate) async fn run(ctx: &CliContext, args: ProjectArgs) -> anyhow::Result<ExitCode> {
     match args.command {
         ProjectCommand::Show { directory } => show(ctx.output, directory)?,
+        ProjectCommand::Fetch { task, directory } => fetch(ctx, &task, &directory).await?,
         ProjectCommand::List { watch } => {
             let list = async || {
                 let mut snapshots = connect(ctx).await?.list_snapshots().await?;
@@ -96,6 +111,39 @@ pub(crate) async fn run(ctx: &CliContext, args: ProjectArgs) -> anyhow::Result<E
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+async fn fetch(ctx: &CliContext, task: &str, directory: &Path) -> anyhow::Result<()> {
+    let root = File::open(directory)
+        .map_err(|error| usage(format!("cannot open {}: {error}", directory.display())))?;
+    let task = allotment_operator::task::find(ctx, task).await?;
+    let location = (
+        &task.agent_id.parse()?,
+        &task.framework_id.parse()?,
+        &task.id.parse()?,
+    );
+    // No result is known to be older than this task, so none is replaced unless the task got it.
+    let target = (
+        ResultDirectory::new(&root)?,
+        ResultOrigin::new("fetched".to_owned(), 0),
+    );
+    let n_files = match results::fetch(ctx, target, location).await {
+        Err(error) if results::is_not_found(&error) => {
+            let cause = "it had no project, has changed nothing, or its sandbox is deleted";
+            return Err(CliError::NotFound(format!(
+                "no files of task {} were found: {cause}",
+                task.id
+            ))
+            .into());
+        }
+        fetched => fetched?,
+    };
+    let message = format!("fetched the files of task {}", task.id);
+    output::done(
+        ctx.output,
+        json!({ "task": task.id, "files": n_files }),
+        &message,
+    )
 }
 
 fn show(format: OutputFormat, directory: PathBuf) -> anyhow::Result<()> {

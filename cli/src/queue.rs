@@ -4,6 +4,7 @@ mod causes;
 pub(crate) mod failures;
 pub(crate) mod project;
 pub(crate) mod python_environment;
+pub(crate) mod results;
 pub(crate) mod schedules;
 
 use std::io::IsTerminal as _;

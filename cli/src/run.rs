@@ -1,11 +1,10 @@
 //! `allot run`: runs one task, streams its output and returns its exit code.
 //!
 //! - `task`: builds the task from the command line; `container`: its container.
-//! - [`streams`]: streams the task's output; `terminal`: interactive input; `results`: its files.
+//! - [`streams`]: streams the task's output; `terminal`: interactive input.
 //! - [`allotment_run`]: the framework that places the task.
 
 mod container;
-mod results;
 mod streams;
 mod task;
 mod terminal;
@@ -21,6 +20,7 @@ use allotment_operator::message::split_detail;
 use allotment_projects::task::GRANT_VARIABLE;
 use allotment_proto::allot::AttachStart;
 use allotment_proto::limits::MaxRunTime;
+use allotment_proto::usage::OWNER_LABEL;
 use allotment_run::defaults;
 use allotment_run::once::{RunStage, SingleTaskScheduler};
 use allotment_run::queries::{locate, reasons};
@@ -148,7 +148,8 @@ async fn try_run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<u8> {
         grant.has_results = true;
         task.env.insert(GRANT_VARIABLE.to_owned(), grant.encode());
     }
-    let (own_role, account) = defaults::role_and_account(ctx).await;
+    let (own_role, account, user) = allotment_run::internal::role_account_and_user(ctx).await;
+    (task.labels).extend(user.map(|it| (OWNER_LABEL.to_owned(), it)));
     let role = role.unwrap_or(own_role);
     // With an image, `--user` names a user of the image, which the host need not have.
     let host_user = host_user.or_else(|| has_image.then(|| account.clone()));
@@ -441,7 +442,7 @@ impl RunSession<'_> {
         let location = self.once.agent().zip(self.scheduler.framework());
         if let Some((project, location)) = project.zip(location) {
             tokio::select! {
-                fetched = results::fetch(self.ctx, project, location, &update) => fetched?,
+                fetched = crate::queue::results::of_run(self.ctx, project, location, &update) => fetched?,
                 code = signals.next() => return Ok(code),
             }
         }

@@ -1,7 +1,11 @@
 //! Compiles the .proto files without a system `protoc`.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["allot/functions/job.proto", "allot/functions/link.proto"];
+    let files = [
+        "allot/functions/job.proto",
+        "allot/functions/link.proto",
+        "allot/functions/sync.proto",
+    ];
     for file in files {
         println!("cargo::rerun-if-changed=proto/{file}");
     }
@@ -26,6 +30,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     config.compile_fds(protox::compile(files, ["proto"])?)?;
     // The released structs are not exhaustive, so they can gain fields that only this crate sees.
+    // Those have wrapper types, because prost would give an optional scalar a public getter.
     let generated = std::path::Path::new(&std::env::var("OUT_DIR")?).join("allot.functions.rs");
     let mut code = std::fs::read_to_string(&generated)?;
     for field in ["base", "skipped"] {

@@ -29,6 +29,8 @@ pub mod dial;
 pub mod http;
 pub mod identity;
 pub mod incoming;
+#[doc(hidden)]
+pub mod internal;
 pub mod invitation;
 pub mod origin;
 pub mod private;

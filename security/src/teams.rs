@@ -1,6 +1,7 @@
 //! A team's Unix account and permissions, and access to a task through the object that it belongs to.
 
 use crate::accounts::DYNAMIC_PREFIX;
+use crate::internal::is_of_named_function;
 use crate::rights::{Caller, Denied, Grant, Object, Right, Scope};
 
 /// The store namespace of `allot stack`, which all teams share. Its keys are `TABLE/TEAM/...`.
@@ -59,10 +60,15 @@ impl Caller {
         })
     }
 
-    /// Whether the caller has `right` for a task: in its role, for its app, or as its owner.
+    /// Whether the caller has `right` for a task: in its role, for its app, or as its owner. In place
+    /// of `run`, the task of another owner needs `operate`.
     pub fn can_access(&self, right: Right, task: TaskScope<'_>) -> bool {
         let is_owner = task.owner.is_some() && task.owner == self.name();
-        self.can(right, task.role.map_or(Object::Cluster, Object::Role))
+        let in_role = match right {
+            Right::Run if task.owner.is_some() && task.app.is_none() => Right::Operate,
+            right => right,
+        };
+        self.can(in_role, task.role.map_or(Object::Cluster, Object::Role))
             || task
                 .app
                 .is_some_and(|app| self.can(right, Object::App(app)))
@@ -71,15 +77,16 @@ impl Caller {
 
     /// Like `can_access`, for a task that the master lists. The app is derived from the task id.
     pub fn can_access_task(&self, right: Right, id: &str, role: &str, owner: Option<&str>) -> bool {
-        self.can(right, Object::Role(role))
-            || self.can_access(
-                right,
-                TaskScope {
-                    role: None,
-                    app: app_of_task(id).as_deref(),
-                    owner,
-                },
-            )
+        if right != Right::Run && self.can(right, Object::Role(role)) {
+            return true;
+        }
+        let app = app_of_task(id);
+        let task = TaskScope {
+            role: Some(role),
+            app: app.as_deref(),
+            owner: owner.filter(|_| right != Right::Run || !is_of_named_function(id)),
+        };
+        self.can_access(right, task)
     }
 
     /// Like [`Self::can_access`], with an error message for a denial.
@@ -138,6 +145,23 @@ mod tests {
         assert!(can("run:/batch", "job.1", Some("user1")));
         assert!(!can("run:/batch", "job.1", Some("user2")));
         assert!(!can("view", "job.1", Some("user1")));
+    }
+
+    #[test]
+    fn a_teammate_sees_a_users_task_and_only_an_operator_can_act_on_it() {
+        let can = |grants, right, id| {
+            user("user2", grants).can_access_task(right, id, "eng", Some("user1"))
+        };
+        for id in ["7.0.1-0badcafe", "run-sh.77", "function.map-1.2.private"] {
+            assert!(can("run:eng", Right::View, id) && can("operate:eng", Right::Run, id));
+            assert!(
+                !can("run:eng", Right::Run, id) && !can("run", Right::Run, id),
+                "{id}"
+            );
+            assert!(crate::internal::is_of_a_user(id), "{id}");
+        }
+        assert!(can("run:eng", Right::Run, "function.resize.2"));
+        assert!(can("run:eng", Right::Run, "eng_web.instance-1._app.1"));
     }
 
     #[test]

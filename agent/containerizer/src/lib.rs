@@ -49,6 +49,12 @@ mod sys;
 mod unpack;
 mod usage;
 
+/// For Allotment's own crates. It is not offered, and may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::fetcher::{has_unpacked_results, stream_results};
+}
+
 pub use cpu_time::sample_cpu;
 pub use fetcher::{Fetcher, FetcherSettings, Proxies};
 pub use isolation::{Isolation, Isolator, IsolatorSettings, LinuxCapabilities};

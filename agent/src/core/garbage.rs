@@ -1,11 +1,11 @@
 //! How long the sandboxes of terminated tasks are kept: for `gc_delay`, and less the fuller the
-//! disk is, as in Mesos.
+//! disk is, as in Mesos. Results that nobody has taken are not deleted early.
 
 use std::time::Duration;
 
 use allotment_types::{AgentId, Timestamp};
 
-use super::{AgentCore, AgentCoreSettings, AgentEffect, AgentStep, SandboxId};
+use super::{AgentCore, AgentCoreSettings, AgentEffect, AgentStep, SandboxId, SandboxOwner};
 
 /// The minimum time that a sandbox is kept after its task, however full the disk is.
 ///
@@ -52,12 +52,31 @@ impl AgentCore {
         Some(*at - self.retention_reduction)
     }
 
+    /// Whether a framework may still fetch the output of a task that has ended. It acknowledges the
+    /// end only after that.
+    fn is_awaited(&self, now: Timestamp, sandbox: &SandboxId) -> bool {
+        let SandboxOwner::Task(task) = &sandbox.owner else {
+            return false;
+        };
+        let task = self.tasks.get(&(sandbox.framework.clone(), task.clone()));
+        let kept_until = self.unclaimed_results.get(&sandbox.container);
+        task.is_some_and(|it| it.is_ended() && *it.container() == sandbox.container)
+            || kept_until.is_some_and(|until| now < *until)
+    }
+
     pub(super) fn collect_garbage(&mut self, now: Timestamp, step: &mut AgentStep) {
         while let Some(entry) = self.sandbox_deletions.first_entry() {
             if entry.key().0 - self.retention_reduction > now {
                 break;
             }
             let ((_, sandbox), agent) = entry.remove_entry();
+            if self.is_awaited(now, &sandbox) {
+                let pause = (self.settings.gc_delay).clamp(Duration::from_secs(1), RETENTION_MIN);
+                let at = now + self.retention_reduction + pause;
+                self.sandbox_deletions.insert((at, sandbox), agent);
+                continue;
+            }
+            self.unclaimed_results.remove(&sandbox.container);
             step.then
                 .push(AgentEffect::DeleteSandbox { agent, sandbox });
         }

@@ -167,6 +167,9 @@ pub struct AgentCore {
     estimator: Option<OversubscriptionEstimator>,
     /// The sandboxes of terminated tasks, by deletion time.
     sandbox_deletions: BTreeMap<(Timestamp, SandboxId), AgentId>,
+    /// The containers with a project's results whose end no framework has acknowledged, and until
+    /// when their sandboxes stay however full the disk is.
+    unclaimed_results: BTreeMap<ContainerId, Timestamp>,
     /// How much earlier sandboxes are deleted because of disk usage.
     retention_reduction: Duration,
     shutdown_phase: ShutdownPhase,
@@ -240,6 +243,7 @@ impl AgentCore {
             metering: Metering::new(process),
             gpu_health: gpu_health::GpuHealth::default(),
             sandbox_deletions: BTreeMap::new(),
+            unclaimed_results: BTreeMap::new(),
             retention_reduction: Duration::ZERO,
             shutdown_phase: ShutdownPhase::Running,
             departure_state: departure::DepartureState::default(),

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use allotment_client::mesos::semantics;
+use allotment_projects::task::{MANIFEST_FILE, RESULTS_FILE};
 use allotment_proto::internal::allot;
 use allotment_proto::mesos;
 use allotment_types::{ExecutorId, FrameworkId, TaskId, Timestamp};
@@ -377,6 +378,11 @@ impl AgentCore {
         self.kill_step_containers(&container, step);
         step.then.push(AgentEffect::Release(container.clone()));
         let lost_state = self.lost_task_state(&key.0, mesos::TaskState::TaskGone);
+        if (summary.files.iter())
+            .any(|it| [MANIFEST_FILE, RESULTS_FILE].contains(&it.name.as_str()))
+        {
+            (self.unclaimed_results).insert(container.clone(), now + self.settings.gc_delay);
+        }
         let mut group_state = None;
         let (mut is_command_task, mut verdict, mut is_step) = (true, None, false);
         if let Some(task) = self.tasks.get_mut(&key) {
@@ -433,7 +439,10 @@ impl AgentCore {
         let Some(task) = self.tasks.get_mut(&key) else {
             return;
         };
-        if task.on_acknowledged(&acknowledge.uuid) && !task.is_completed() {
+        let is_accepted = task.on_acknowledged(&acknowledge.uuid);
+        if task.is_completed() {
+            self.unclaimed_results.remove(task.container());
+        } else if is_accepted {
             step.persist
                 .push(Record::Acknowledged(allot::TaskAcknowledged {
                     framework_id: (&key.0).into(),

@@ -9,8 +9,10 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use allotment_containerizer::internal::has_unpacked_results;
 use allotment_containerizer::log_index::file_number;
 use allotment_containerizer::supervisor::sandbox::{CONTAINERS, TASKS};
+use allotment_projects::task::RESULTS_FILE;
 use allotment_proto::allot::sandbox_server::Sandbox;
 use allotment_proto::allot::{
     SandboxChunk, SandboxEntry, SandboxListRequest, SandboxListResponse, SandboxReadRequest,
@@ -78,6 +80,14 @@ impl Sandbox for SandboxService {
         let permit = auth
             .may(Right::Run, framework.as_str(), task.as_str())
             .await?;
+        let unpacked = match request.path == RESULTS_FILE {
+            true => self.with_unpacked_results(&framework, &task).await?,
+            false => None,
+        };
+        let wanted = request.offset
+            ..request
+                .offset
+                .saturating_add(request.length.unwrap_or(u64::MAX));
         let reader = SandboxFileReader {
             files: self.clone(),
             framework,
@@ -93,9 +103,17 @@ impl Sandbox for SandboxService {
         };
         let (chunks, stream) = mpsc::channel(CHUNK_QUEUE_LEN);
         let sender = chunks.clone();
-        let read = match timed_start {
-            Some(start) => async move { reader.send_timed(start, &sender).await }.boxed(),
-            None => {
+        let read = match (timed_start, unpacked) {
+            (Some(start), _) => async move { reader.send_timed(start, &sender).await }.boxed(),
+            (None, Some(sandbox)) => {
+                let sent = spawn_blocking(move || super::results::send(&sandbox, wanted, &sender));
+                async move {
+                    sent.await
+                        .map_err(|error| Status::internal(error.to_string()))?
+                }
+                .boxed()
+            }
+            (None, None) => {
                 let opened = reader.open(from).await?;
                 async move { reader.run(opened, &sender).await }.boxed()
             }
@@ -147,6 +165,19 @@ impl SandboxService {
         found
             .await
             .map_err(|error| Status::internal(error.to_string()))?
+    }
+
+    /// A task's sandbox, if its results must be packed as they are sent.
+    async fn with_unpacked_results(
+        &self,
+        framework: &FrameworkId,
+        task: &TaskId,
+    ) -> Result<Option<PathBuf>, Status> {
+        let sandbox = self.sandbox_of(framework, task).await?;
+        let found = spawn_blocking(move || has_unpacked_results(&sandbox).then_some(sandbox));
+        found
+            .await
+            .map_err(|error| Status::internal(error.to_string()))
     }
 
     /// The directory name of the custom executor whose sandbox a task uses, as long as the agent

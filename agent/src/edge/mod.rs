@@ -53,6 +53,7 @@ mod platform;
 mod probe;
 mod probe_request;
 mod query;
+mod results;
 mod sampler;
 mod settings;
 mod startup;

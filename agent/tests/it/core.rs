@@ -414,6 +414,42 @@ fn the_fuller_the_disk_the_earlier_sandboxes_go() {
     assert_eq!(collects(&mut a), container);
 }
 
+#[test]
+fn a_full_disk_does_not_take_results_that_nobody_has_fetched() {
+    for (is_framework_gone, n_minutes) in [(false, 120), (true, 60)] {
+        let mut a = AgentCoreFixture::registered();
+        let container = a.runs("t");
+        let results = allot::SandboxFile {
+            name: ".allot.results".to_owned(),
+            size_bytes: 1,
+        };
+        a.feed(AgentInput::Ended {
+            container,
+            outcome: ContainerOutcome::Lost {
+                message: String::new(),
+            },
+            sandbox: allot::SandboxSummary {
+                files: vec![results],
+                ..Default::default()
+            },
+        });
+        a.feed(AgentInput::DiskUsage { used_permille: 990 });
+        if is_framework_gone {
+            let framework_id = framework();
+            a.receives(MasterMessageKind::ShutdownFramework(
+                allot::ShutdownFramework { framework_id },
+            ));
+        }
+        let deleted = (1..120).find(|_| {
+            a.wait(secs(60));
+            a.effects
+                .drain(..)
+                .any(|it| matches!(it, AgentEffect::DeleteSandbox { .. }))
+        });
+        assert_eq!(deleted.unwrap_or(120), n_minutes);
+    }
+}
+
 /// An event that can happen to an agent, in any order.
 #[derive(Debug, Clone)]
 enum AgentModelEvent {

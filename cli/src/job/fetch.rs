@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use allotment_batch::internal::client::QueueCalls as _;
 use allotment_batch::internal::client::fetch::{
-    FetchOutcome, FetchReport, FetchScope, fetch, take_notes,
+    FetchOutcome, FetchReport, FetchScope, fetch, fetch_unfinished, take_notes,
 };
 use allotment_batch::internal::client::{BatchConnection, Connect as _};
 use allotment_proto::allot::{JobSelection, WaitJobsRequest};
@@ -40,6 +40,18 @@ pub(super) async fn run(ctx: &CliContext, args: JobFetchArgs) -> anyhow::Result<
         true => None,
         false => Some(count_unfinished(&mut batch, &selection).await?),
     };
+    let mut n_partial = 0;
+    if n_unfinished.is_some_and(|it| it > 0) {
+        let partial = fetch_unfinished(&mut batch, &selection, (&[], scope)).await?;
+        print_notes(&partial, &selection);
+        let report = partial.report;
+        if let Some(error) =
+            (partial.failure.or_else(|| other_hosts(&report).map(usage))).or(report.denied)
+        {
+            return Err(error);
+        }
+        n_partial = report.n_jobs;
+    }
     let outcome = fetch(ctx, &mut batch, &selection, scope, Some(Duration::ZERO)).await?;
     print_notes(&outcome, &selection);
     let report = outcome.report;
@@ -53,6 +65,9 @@ pub(super) async fn run(ctx: &CliContext, args: JobFetchArgs) -> anyhow::Result<
         return Err(error);
     }
     let mut message = format!("fetched the output of {} job(s)", report.n_jobs);
+    if n_partial > 0 {
+        message += &format!(", and what {n_partial} more have written so far");
+    }
     if let Some(n @ 1..) = n_unfinished {
         message += &format!("; {n} have not finished, so fetch again after `allot job wait`");
     } else if report.n_jobs == 0 && n_unfinished.is_some() {
@@ -60,7 +75,7 @@ pub(super) async fn run(ctx: &CliContext, args: JobFetchArgs) -> anyhow::Result<
     }
     output::done(
         ctx.output,
-        json!({ "fetched": report.n_jobs, "unfinished": n_unfinished }),
+        json!({ "fetched": report.n_jobs, "unfinished": n_unfinished, "partial": n_partial }),
         &message,
     )?;
     Ok(ExitCode::SUCCESS)
@@ -100,6 +115,19 @@ pub(super) async fn after_wait(
     print_notes(&outcome, selection);
     other_hosts(&outcome.report).inspect(|it| output::note(it));
     outcome.failure.map_or(Ok(()), Err)
+}
+
+/// Fetches what the held jobs of a wait have written in their projects.
+pub(super) async fn of_held(
+    batch: &mut BatchConnection,
+    selection: &JobSelection,
+) -> anyhow::Result<()> {
+    let outcome = fetch_unfinished(batch, selection, (&["held"], FetchScope::ThisHost)).await?;
+    print_notes(&outcome, selection);
+    outcome
+        .failure
+        .inspect(|error| output::note(&format!("{error:#}")));
+    Ok(())
 }
 
 fn other_hosts(report: &FetchReport) -> Option<String> {

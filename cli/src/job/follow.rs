@@ -87,6 +87,9 @@ pub(super) async fn until_ended(
     if let Some(remark) = recent_remark(&mut batch, &request.selection).await {
         output::note(&remark);
     }
+    if held > 0 {
+        Box::pin(super::fetch::of_held(&mut batch, &request.selection)).await?;
+    }
     Box::pin(super::fetch::after_wait(
         ctx,
         &mut batch,

@@ -143,6 +143,8 @@ pub(crate) struct SentProject {
     pub(crate) submitted_ns: u64,
     /// The links that it has as directories, through which results go back.
     pub(crate) followed: BTreeSet<PathBuf>,
+    /// What its command names, from the current directory of its request.
+    pub(crate) named: BTreeSet<PathBuf>,
 }
 
 impl SentProject {
@@ -210,6 +212,7 @@ async fn send_once(
         grant,
         submitted_ns,
         followed,
+        named: request.named.paths.clone(),
     }))
 }
 

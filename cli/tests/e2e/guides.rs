@@ -63,6 +63,7 @@ guides!(
     parallel_jobs,
     placement,
     pods,
+    projects,
     replay,
     rolling_updates,
     schedules,

@@ -78,7 +78,7 @@ class Case:
         elif verb == "read":
             path = rng.choice([*FILES, *FILES, *SECRETS, "alias/b.txt", "out/model.pt", "saved.txt"])
         else:
-            path = rng.choice([*FILES, *self.protected, "alias/b.txt", "new/f.txt"])
+            path = rng.choice([*FILES, *self.protected, "alias/b.txt", "new/f.txt", "../beside.txt"])
         return [verb, rng.choice(["relative"] * 6 + ["script", "absolute"]), path]
 
     def stages(self, interruptions):
@@ -89,5 +89,5 @@ class Case:
             touched = [path for _, _, path in steps if path in FILES] or FILES
             edits = [[rng.choice(touched)] if rng.random() < 0.3 else [] for _ in range(2)]
             # Every door draws the same numbers, so that a seed means the same case for all.
-            kind, named = rng.choice([None] * 4 + ["hold", "remove"]), rng.choice([None] * 3 + [steps[0][2]])
+            kind, named = rng.choice([None] * 4 + ["hold", "remove", "fetch"]), rng.choice([None] * 3 + [steps[0][2]])
             yield Stage(steps, *edits, kind if kind in interruptions else None, named)

@@ -77,7 +77,7 @@ class Map(Door):
 
 
 class Job(Door):
-    interruptions = ("hold", "remove")
+    interruptions = ("hold", "remove", "fetch")
 
     def allot(self, *words):
         ended = subprocess.run(["allot", *words], capture_output=True, timeout=TIMEOUT, check=False, **self.options)
@@ -91,8 +91,8 @@ class Job(Door):
         self.cluster = re.search(r"cluster (\d+)", printed + self.said)[1]
 
     def interrupt(self, kind):
-        self.allot("job", {"hold": "hold", "remove": "rm"}[kind], self.cluster)
-        wait_for("the job stops", lambda: not subprocess.run(["pgrep", "-f", self.case.plan], capture_output=True, check=False).stdout)
+        self.allot("job", {"remove": "rm"}.get(kind, kind), self.cluster)
+        wait_for("the job stops", lambda: kind == "fetch" or not subprocess.run(["pgrep", "-f", self.case.plan], capture_output=True, check=False).stdout)
 
     def resume(self):
         self.allot("job", "release", self.cluster)

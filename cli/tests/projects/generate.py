@@ -47,7 +47,8 @@ class Comparison:
 
     def is_named(self, path):
         """Whether a message has the path or one of its directories, in any spelling."""
-        top, spellings = self.case.top, set()
+        top = self.case.top
+        spellings = {str((top / path).resolve())}
         for it in (top / path, (top / path).resolve()):
             if it.is_relative_to(self.case.outside):
                 it = top / "out" / it.relative_to(self.case.outside)
@@ -73,7 +74,7 @@ class Comparison:
         """That a path was left out does not explain why its result is missing."""
         for line, path in report["left"].items():
             names = re.findall(r"(\S+) does not come back", self.said)
-            is_reported = any(f"/{it}/" in f"/{path}/" for it in names)
+            is_reported = any(f"/{it}/" in f"/{path}/" or it == str((self.case.top / path).resolve()) for it in names)
             self.require(line in lines_of(after) or is_reported, "a result is lost", path)
 
     def compare_trees(self, before, edited, locals_, after, sizes_seen):
@@ -113,7 +114,7 @@ class Experiment:
         copy = self.scratch / f"copy-{name}-{item}"
         subprocess.run(["cp", "-a", self.base, copy], check=True)
         local, (plan, gate) = Local(self.case, self.environment, self.base, copy), self.plan(name, stage)
-        if stage.interruption:
+        if stage.interruption in ("hold", "remove"):
             local.start(plan, item)
             wait_for("the local program", (gate / f"reached-{item}").exists)
             local.process.terminate()
@@ -161,9 +162,9 @@ class Experiment:
         return comparison.faults, said
 
 
-def start_cluster(allot, homes, data):
+def start_cluster(allot, homes, data, setup=":"):
     """Its agent and its queue see an empty directory in place of the users' homes."""
-    script = 'mount -t tmpfs elsewhere "$0"; exec "$@"'
+    script = f'mount -t tmpfs elsewhere "$0"; {setup}; exec "$@"'
     words = [allot, "local", "--port=0", "--resources=cpus=4,mem=4g", "--data", data]
     cluster = subprocess.Popen(["unshare", "--mount", "sh", "-ec", script, homes, *words], stdout=subprocess.PIPE, text=True)
     addresses = {}

@@ -13,6 +13,7 @@ use crate::files::is_enclosed;
 
 /// The start of an archive.
 pub const MAGIC: [u8; 4] = *b"ARS1";
+pub(crate) const REMARK_NAME: &[u8] = b".allot-note";
 /// A header has two paths and the digests of one file of a project.
 const HEADER_LEN_MAX: u32 = 64 << 10;
 
@@ -122,6 +123,15 @@ pub fn archive_end(skipped: &[String], cause: &str) -> Vec<u8> {
 }
 
 impl ResultHeader {
+    /// An entry that only tells the user something. An older reader shows it as a skipped file.
+    pub fn remark(text: String) -> Self {
+        Self {
+            path: REMARK_NAME.to_owned(),
+            skipped: Some(text),
+            ..Self::default()
+        }
+    }
+
     /// With its length and checksum.
     fn to_bytes(&self) -> Vec<u8> {
         let bytes = self.encode_to_vec();

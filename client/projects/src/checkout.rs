@@ -1,16 +1,13 @@
 //! A snapshot as a directory on an agent. One checkout serves many tasks in turn.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Write as _};
+use std::io::{self, Write as _};
 use std::sync::Arc;
 
-use allotment_files::internal::{Draft, FileMode};
-
-use crate::archive::{self, ResultHeader};
+use crate::collect;
 use crate::digest::Digest;
 use crate::manifest::Manifest;
-use crate::task::RESULTS_FILE;
-use crate::tracked::{FileVersion, TrackedTree, WHOLE, open_result};
+use crate::tracked::{FileVersion, TrackedTree};
 
 /// What is known about a directory's contents.
 #[derive(Debug)]
@@ -18,6 +15,8 @@ pub struct Checkout {
     manifest: Arc<Manifest>,
     /// It is made when it is first needed, because most tasks take another checkout instead.
     tree: Option<TrackedTree>,
+    /// What the interrupted run of the current task has created.
+    pub(crate) resumed: Vec<Vec<u8>>,
 }
 
 impl Checkout {
@@ -26,6 +25,7 @@ impl Checkout {
         Self {
             manifest,
             tree: None,
+            resumed: Vec::new(),
         }
     }
 
@@ -58,6 +58,7 @@ impl Checkout {
         manifest: &Arc<Manifest>,
         read: &dyn Fn(Digest) -> io::Result<Vec<u8>>,
     ) -> io::Result<usize> {
+        self.resumed.clear();
         if manifest.id() != self.manifest.id() {
             self.manifest = Arc::clone(manifest);
             self.tree().expect_manifest(manifest);
@@ -80,25 +81,12 @@ impl Checkout {
         self.tree().clean(root)
     }
 
-    /// Writes what differs from the snapshot to the [`RESULTS_FILE`] in `sandbox`, durably. Returns
+    /// Writes what differs from the snapshot to the [`RESULTS_FILE`](crate::task::RESULTS_FILE) in `sandbox`, durably. Returns
     /// false, and writes no file, if nothing does.
     ///
     /// # Errors
     /// The directory cannot be read, or the archive cannot be written.
     pub fn write_results(&mut self, root: &File, sandbox: &File) -> io::Result<bool> {
-        let changes = self.tree().changes(root, &[WHOLE])?;
-        if changes.is_empty() {
-            return Ok(false);
-        }
-        let draft = Draft::create_in(sandbox, RESULTS_FILE, FileMode::Private)?;
-        let mut draft = BufWriter::new(draft);
-        draft.write_all(&archive::MAGIC)?;
-        for mut header in changes.into_iter().chain([ResultHeader::default()]) {
-            match open_result(root, &mut header)? {
-                Some(mut file) => archive::write_entry(&mut draft, &header, &mut file)?,
-                None => archive::write_entry(&mut draft, &header, &mut io::empty())?,
-            }
-        }
-        draft.into_inner()?.commit().map(|_| true)
+        collect::write_results(self, root, sandbox, Vec::new())
     }
 }

@@ -82,7 +82,7 @@ pub(crate) mod delivery {
             ResultNote::NotDeleted(path) => Some(DeliveryNote::NotDeleted(path)),
             ResultNote::Skipped(path, cause) => Some(DeliveryNote::Skipped(path, cause)),
             ResultNote::More(n) => Some(DeliveryNote::More(n)),
-            ResultNote::Replaced { .. } => None,
+            ResultNote::Replaced { .. } | ResultNote::Remark(_) => None,
         });
         Ok(DeliveryReport {
             n_files: report.n_files,

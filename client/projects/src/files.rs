@@ -1,5 +1,6 @@
 //! Relative paths as bytes, and file access that follows no symbolic link.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
@@ -80,6 +81,24 @@ pub(crate) fn split(path: &[u8]) -> (&[u8], &[u8]) {
 
 pub(crate) fn names(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     path.split(|byte| *byte == b'/')
+}
+
+/// The entries at or below `scope`. The empty path has all of them.
+pub(crate) fn within<'a, T>(
+    entries: &'a BTreeMap<Vec<u8>, T>,
+    scope: &[u8],
+) -> impl Iterator<Item = (&'a Vec<u8>, &'a T)> + use<'a, T> {
+    let below = match scope {
+        [] => entries.range::<Vec<u8>, _>(vec![0]..),
+        // `0` is the byte after the slash.
+        _ => entries.range([scope, b"/"].concat()..[scope, b"0"].concat()),
+    };
+    entries.get_key_value(scope).into_iter().chain(below)
+}
+
+/// The directories above a path, without the top.
+pub(crate) fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    memchr::memchr_iter(b'/', path).map(|at| &path[..at])
 }
 
 /// Whether a path is relative, and has neither `.` nor `..`.

@@ -1,10 +1,10 @@
 //! The facts about a repository that only Git knows: its tracked files and its exclude files.
 
-use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 
 use ignore::gitignore::gitconfig_excludes_path;
 
@@ -15,7 +15,7 @@ use crate::files::as_path;
 pub(crate) struct GitRepository {
     top: PathBuf,
     /// It is read when a pattern first matches, which many projects never need.
-    tracked: OnceCell<BTreeSet<PathBuf>>,
+    tracked: OnceLock<BTreeSet<PathBuf>>,
 }
 
 impl GitRepository {
@@ -23,7 +23,7 @@ impl GitRepository {
     pub(crate) fn at(directory: &Path) -> Option<Self> {
         directory.join(".git").exists().then(|| Self {
             top: directory.to_owned(),
-            tracked: OnceCell::new(),
+            tracked: OnceLock::new(),
         })
     }
 

@@ -1,7 +1,7 @@
 //! The patterns of `.gitignore` and `.allotignore` that apply to a directory.
 
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
+use std::sync::Arc;
 
 use ignore::Match;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
@@ -10,6 +10,11 @@ use crate::git::GitRepository;
 use crate::selection::ProjectError;
 
 const OWN_FILE: &str = ".allotignore";
+
+/// Whether a file with this name has patterns.
+pub(crate) fn is_ignore_file(name: &[u8]) -> bool {
+    name == OWN_FILE.as_bytes() || name == b".gitignore"
+}
 
 /// What the patterns say about a path.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -38,9 +43,9 @@ struct OwnPatterns {
 /// Each list has the outermost file first.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct IgnoreFiles {
-    own: Vec<Rc<OwnPatterns>>,
-    git: Vec<Rc<Gitignore>>,
-    repository: Option<Rc<GitRepository>>,
+    own: Vec<Arc<OwnPatterns>>,
+    git: Vec<Arc<Gitignore>>,
+    repository: Option<Arc<GitRepository>>,
     /// The verdict of the directory, which holds for the entries that `.allotignore` does not name.
     inherited: IgnoreVerdict,
 }
@@ -83,7 +88,7 @@ impl IgnoreFiles {
         directory: &Path,
         verdict: IgnoreVerdict,
     ) -> Result<Self, ProjectError> {
-        let is_excluded = |it: &Rc<OwnPatterns>| it.excluding.matched(directory, true).is_ignore();
+        let is_excluded = |it: &Arc<OwnPatterns>| it.excluding.matched(directory, true).is_ignore();
         self.inherited = match verdict {
             // After `/*`, the line `!/src` only undoes that one, and Git's patterns still apply.
             IgnoreVerdict::Forced if self.own.iter().any(is_excluded) => IgnoreVerdict::Included,
@@ -102,7 +107,7 @@ impl IgnoreFiles {
             for path in repository.exclude_files() {
                 self.git.extend(git_patterns(directory, &path)?);
             }
-            self.repository = Some(Rc::new(repository));
+            self.repository = Some(Arc::new(repository));
         }
         (self.git).extend(git_patterns(directory, &directory.join(".gitignore"))?);
         Ok(self)
@@ -147,7 +152,7 @@ impl IgnoreFiles {
 }
 
 impl OwnPatterns {
-    fn read(directory: &Path) -> Result<Option<Rc<Self>>, ProjectError> {
+    fn read(directory: &Path) -> Result<Option<Arc<Self>>, ProjectError> {
         let path = directory.join(OWN_FILE);
         let Some(text) = read(&path)? else {
             return Ok(None);
@@ -155,7 +160,7 @@ impl OwnPatterns {
         let lines = text.split(['\r', '\n']);
         let included = lines.clone().filter_map(|it| it.strip_prefix('!'));
         let included = included.map(|it| directory.join(it.trim_end().trim_start_matches('/')));
-        Ok(Some(Rc::new(Self {
+        Ok(Some(Arc::new(Self {
             included: included.collect(),
             excluding: compile(
                 directory,
@@ -167,9 +172,9 @@ impl OwnPatterns {
     }
 }
 
-fn git_patterns(directory: &Path, path: &Path) -> Result<Option<Rc<Gitignore>>, ProjectError> {
+fn git_patterns(directory: &Path, path: &Path) -> Result<Option<Arc<Gitignore>>, ProjectError> {
     let patterns = read(path)?.map(|text| compile(directory, path, text.split(['\r', '\n'])));
-    Ok(patterns.transpose()?.map(Rc::new))
+    Ok(patterns.transpose()?.map(Arc::new))
 }
 
 fn invalid(

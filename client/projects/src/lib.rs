@@ -5,11 +5,12 @@
 //! - On the user's machine, [`command`] finds the files that it names, and [`choice`] decides what
 //!   goes with it. [`selection`] lists the files, without the [`omission`]s and what `ignore_files`
 //!   exclude, with the help of `git` and within the limits of `size`. [`snapshot`] reads them into a
-//!   [`manifest`] of [`digest`]s, and `named_files` those of one input of a map.
+//!   [`manifest`] of [`digest`]s with their `origin`, and `named_files` those of one input of a map.
+//!   `live` follows the later changes for an executor.
 //! - The queue and the agents store the contents in [`packs`]. A [`task`] says where to get them.
-//! - A `tracked` directory shows what a command has changed. An agent's is a [`checkout`], whose
-//!   changes go into an `archive`, from which a job can `resume`.
-//!   The agent keeps a project's Python environment in a [`cache`].
+//! - A `tracked` directory shows what a command has changed, and `watch` where to look. An agent's is
+//!   a [`checkout`] in a `place`. `collect` puts its changes into an `archive`, from which a job can
+//!   `resume`. The agent keeps a project's Python environment in a [`cache`].
 //! - `results` writes the changes into the user's directory, with a `result_mark` of their
 //!   [`delivery`], and with `notes`. `replaced` keeps earlier results.
 //!
@@ -19,6 +20,7 @@ mod archive;
 pub mod cache;
 pub mod checkout;
 pub mod choice;
+mod collect;
 pub mod command;
 #[cfg_attr(
     clippy,
@@ -30,11 +32,14 @@ pub mod digest;
 mod files;
 mod git;
 mod ignore_files;
+mod live;
 pub mod manifest;
 mod named_files;
 mod notes;
 pub mod omission;
+mod origin;
 pub mod packs;
+mod place;
 mod replaced;
 mod result_mark;
 mod results;
@@ -44,17 +49,23 @@ mod size;
 pub mod snapshot;
 pub mod task;
 mod tracked;
+mod watch;
 
 /// For Allotment's own crates. It is not offered, and may change in any release.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::archive::{DataChecksum, MAGIC, ResultHeader, archive_end, file_header};
+    pub use crate::collect::{stream_results, verify, write_results};
+    pub use crate::live::LiveProject;
     pub use crate::named_files::{ENTRY_LEN, NamedFile, NamedFiles, followed_links};
     pub use crate::notes::{ResultNote, ResultReport};
+    pub use crate::origin::{DirectoryIdentity, ProjectOrigin, boot_id};
+    pub use crate::place::{PLACE_FILE, ProjectPlace, origin_of};
     pub use crate::result_mark::{mark_result, result_origin};
     pub use crate::results::{ResultDelivery, ResultDirectory};
     pub use crate::resume::{RESUMED_FILE, resume};
     pub use crate::tracked::{FileVersion, TrackedTree, WHOLE, contents_of, open_result};
+    pub use crate::watch::DirectoryWatcher;
 }
 
 /// The most bytes in a project. Each running task has a copy, so larger data belongs on a volume

@@ -9,10 +9,14 @@ use rustix::fs::FileType;
 
 use crate::digest::{CHUNK_LEN, DIGEST_LEN, Digest};
 use crate::files::{as_path, is_enclosed, split};
+use crate::origin::ProjectOrigin;
 use crate::{ENTRIES_MAX, PROJECT_LEN_MAX};
 
 /// The size limit of a manifest. It leaves room for a batch of chunks in a message of 16 MiB.
 pub const MANIFEST_LEN_MAX: usize = 10 << 20;
+
+/// The only entry of an empty project, which carries its origin. No copy has it.
+pub(crate) const PLACEHOLDER: &[u8] = b".allot-empty";
 
 /// A file, directory or symbolic link.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -30,6 +34,12 @@ pub(crate) struct ManifestEntry {
     /// The digests of a file's chunks, or a link's target.
     #[prost(bytes = "vec", tag = "5")]
     pub(crate) contents: Vec<u8>,
+    /// The first entry has the [`ProjectOrigin`] as JSON, because older readers accept only entries.
+    #[prost(string, optional, tag = "6")]
+    pub(crate) origin: Option<String>,
+    /// If a part of this directory stayed at home, the path that would send it.
+    #[prost(string, optional, tag = "7")]
+    pub(crate) left_out: Option<String>,
 }
 
 impl ManifestEntry {
@@ -160,6 +170,13 @@ impl Manifest {
         let next = self.entries.partition_point(|it| it.path < prefix);
         self.get(path).is_some_and(|it| !it.kind().is_dir())
             || (self.entries.get(next)).is_some_and(|it| it.path.starts_with(&prefix))
+    }
+
+    pub(crate) fn origin(&self) -> Option<ProjectOrigin> {
+        let origin: ProjectOrigin =
+            serde_json::from_str(self.entries.first()?.origin.as_ref()?).ok()?;
+        let below_root = origin.path().as_os_str().as_bytes().strip_prefix(b"/");
+        below_root.is_some_and(is_enclosed).then_some(origin)
     }
 
     pub(crate) fn position(&self, path: &[u8]) -> Option<usize> {

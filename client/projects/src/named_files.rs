@@ -104,6 +104,7 @@ impl From<Selection> for NamedFiles {
             entries,
             omitted,
             followed,
+            ..
         } = selection;
         let mut all = Self {
             omitted,

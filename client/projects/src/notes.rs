@@ -28,6 +28,8 @@ pub enum ResultNote {
     NotDeleted(PathBuf),
     #[error("{} does not come back ({})", .0.display(), .1)]
     Skipped(PathBuf, String),
+    #[error("{0}")]
+    Remark(String),
     #[error("there are {0} more notes like these")]
     More(usize),
 }
@@ -45,6 +47,8 @@ pub struct ResultReport {
     pub n_files: u64,
     pub len: u64,
     pub notes: Vec<ResultNote>,
+    /// The paths that the command has written, if its directory `shares_results`.
+    pub paths: Vec<PathBuf>,
 }
 
 impl ResultReport {

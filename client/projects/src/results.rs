@@ -34,6 +34,8 @@ pub struct ResultDirectory {
     has_expired: bool,
     /// Whether files are on disk when their delivery has finished.
     pub is_durable: bool,
+    /// Whether a command gets the results of the others of its submission, as an executor's calls do.
+    pub shares_results: bool,
     /// The links that the commands got as directories. No other link is followed.
     pub followed: BTreeSet<PathBuf>,
 }
@@ -127,6 +129,7 @@ impl ResultDirectory {
             root: root.try_clone().map_err(at(b"."))?,
             has_expired: false,
             is_durable: true,
+            shares_results: false,
             followed: BTreeSet::new(),
         })
     }
@@ -217,6 +220,12 @@ impl ResultDelivery<'_> {
             as_path(&header.path).to_owned(),
             FileType::from_raw_mode(header.mode),
         );
+        if let Some(text) = &header.skipped
+            && files::split(&header.path).1 == archive::REMARK_NAME
+        {
+            self.report.note(ResultNote::Remark(text.clone()));
+            return Ok(());
+        }
         let cause = match kind {
             // A file in `.git` could make Git run a program.
             _ if files::names(&header.path).any(omission::is_internal) => {
@@ -230,8 +239,13 @@ impl ResultDelivery<'_> {
             return Ok(());
         }
         if header.mode == 0 {
-            self.report.note(ResultNote::NotDeleted(path));
+            if FileStamp::at(&self.directory.root, &header.path).is_ok_and(|it| it.is_some()) {
+                self.report.note(ResultNote::NotDeleted(path));
+            }
             return Ok(());
+        }
+        if self.directory.shares_results {
+            self.report.paths.push(path.clone());
         }
         // A new file there could let somebody log in, or run at the next login.
         let is_guarded = |(n, name): (usize, &[u8])| {
@@ -366,7 +380,10 @@ impl ResultDelivery<'_> {
             for _ in 0..2 {
                 let stamp = FileStamp::at(directory, &name)?;
                 let placement = stamp.map_or(Placement::Replace, |stamp| {
-                    let existing = ExistingFile::read(directory, &name, stamp);
+                    let mut existing = ExistingFile::read(directory, &name, stamp);
+                    if self.directory.shares_results && existing.contents == header.base {
+                        existing.origin = None;
+                    }
                     let is_kept = self.is_of_failure && n == 0;
                     match is_kept && existing.contents.as_deref() != Some(contents) {
                         true => Placement::NextName,

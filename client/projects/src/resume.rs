@@ -5,6 +5,7 @@ use std::io::{self, Read};
 
 use crate::archive::{self, EntryData, ResultHeader};
 use crate::checkout::Checkout;
+use crate::tracked::FileVersion;
 
 /// The interrupted run's archive of results, in the next run's sandbox.
 pub const RESUMED_FILE: &str = ".allot.resumed";
@@ -15,14 +16,24 @@ pub const RESUMED_FILE: &str = ".allot.resumed";
 /// The archive is damaged, or the directory cannot be changed.
 pub fn resume(checkout: &mut Checkout, root: &File, archive: &mut dyn Read) -> io::Result<()> {
     let manifest = checkout.manifest().clone();
-    let tree = checkout.tree();
     if archive::read_start(archive)? {
         while let Some(change) = ResultHeader::read(archive)? {
             let mut data = EntryData::new(archive, change.len)?;
-            tree.repeat(root, &change, &mut data)?;
+            let version = FileVersion {
+                mode: change.mode,
+                len: change.len,
+                modified_ns: change.modified_ns,
+                contents: Some(change.target),
+            };
+            if change.skipped.is_none() {
+                (checkout.tree()).repeat(root, &change.path, version, &mut data)?;
+                if change.mode != 0 && manifest.get(&change.path).is_none() {
+                    checkout.resumed.push(change.path);
+                }
+            }
             io::copy(&mut data, &mut io::sink())?;
         }
     }
-    tree.expect_manifest(&manifest);
+    checkout.tree().expect_manifest(&manifest);
     Ok(())
 }

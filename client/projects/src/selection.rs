@@ -67,7 +67,11 @@ pub struct Selection {
     pub(crate) omitted: BTreeMap<PathBuf, OmissionCause>,
     /// The links that are sent as the directories that they lead to.
     pub(crate) followed: BTreeSet<PathBuf>,
+    pub(crate) is_whole: bool,
 }
+
+/// The rules of each directory that was listed.
+pub(crate) type ListedRules = BTreeMap<Vec<u8>, IgnoreFiles>;
 
 /// The state of a listing.
 #[derive(Default)]
@@ -78,6 +82,7 @@ struct Listing {
     results: Vec<(Vec<u8>, FileStamp)>,
     /// The entries of the directories that are listed only for such results.
     n_examined: usize,
+    rules: ListedRules,
 }
 
 impl Listing {
@@ -98,26 +103,61 @@ impl Selection {
     /// # Errors
     /// The directory or an ignore file cannot be read, or the files exceed a limit.
     pub fn all(root: &Path, named: &BTreeSet<PathBuf>) -> Result<Self, ProjectError> {
+        Self::with_rules(root, named).map(|(selection, _)| selection)
+    }
+
+    pub(crate) fn with_rules(
+        root: &Path,
+        named: &BTreeSet<PathBuf>,
+    ) -> Result<(Self, ListedRules), ProjectError> {
         let (mut selection, mut listing) = (Self::empty(root), Listing::default());
-        let listed = selection.add_contents(&[], &IgnoreFiles::of(root)?, &mut listing);
+        selection.is_whole = true;
+        let listed = selection.add_contents(&[], IgnoreFiles::of(root)?, &mut listing);
         let path = root.to_owned();
         listed.map_err(|error| ProjectError::Read { path, error })?;
+        selection.add_pending(&mut listing)?;
+        let mut selection = selection.with_named(named)?;
+        selection.add_results(listing.results);
+        Ok((selection, listing.rules))
+    }
+
+    /// Adds one entry of a listed directory, with everything below it.
+    pub(crate) fn add_below(
+        &mut self,
+        path: &[u8],
+        listed: &mut ListedRules,
+    ) -> Result<(), ProjectError> {
+        let ((directory, name), mut listing) = (files::split(path), Listing::default());
+        let parent = File::open(self.root.join(as_path(directory)));
+        if let (Some(rules), Ok(parent)) = (listed.get(directory), parent) {
+            let added = self.add_listed((&parent, directory), name, rules, &mut listing);
+            let path = self.root.join(as_path(path));
+            added.map_err(|error| ProjectError::Read { path, error })?;
+        }
+        self.add_pending(&mut listing)?;
+        for (path, stamp) in listing.results {
+            self.omitted.remove(as_path(&path));
+            self.entries.insert(path, stamp.into());
+        }
+        listed.extend(listing.rules);
+        Ok(())
+    }
+
+    fn add_pending(&mut self, listing: &mut Listing) -> Result<(), ProjectError> {
         while let Some((directory, rules, verdict)) = listing.pending.pop()
-            && selection.entries.len() <= ENTRIES_MAX
+            && self.entries.len() <= ENTRIES_MAX
         {
-            let path = root.join(as_path(&directory));
+            let path = self.root.join(as_path(&directory));
             let rules = rules.entering(&path, verdict)?;
-            match selection.add_contents(&directory, &rules, &mut listing) {
+            match self.add_contents(&directory, rules, listing) {
                 Ok(()) => {}
                 Err(error) if is_denied_or_gone(&error) => {
-                    selection.omit(&directory, OmissionCause::Unreadable);
+                    self.omit(&directory, OmissionCause::Unreadable);
                 }
                 Err(error) => return Err(ProjectError::Read { path, error }),
             }
         }
-        let mut selection = selection.with_named(named)?;
-        selection.add_results(listing.results);
-        Ok(selection)
+        Ok(())
     }
 
     /// Only the `named` files. A named directory is empty.
@@ -134,6 +174,7 @@ impl Selection {
             entries: BTreeMap::new(),
             omitted: BTreeMap::new(),
             followed: BTreeSet::new(),
+            is_whole: false,
         }
     }
 
@@ -145,68 +186,80 @@ impl Selection {
     fn add_contents(
         &mut self,
         directory: &[u8],
-        rules: &IgnoreFiles,
+        rules: IgnoreFiles,
         listing: &mut Listing,
     ) -> io::Result<()> {
         let parent = File::open(self.root.join(as_path(directory)))?;
         for name in files::list(&parent)? {
-            let name = name?;
-            let Some(mut stamp) = FileStamp::at(&parent, &name)? else {
-                continue;
-            };
-            let path = files::join(directory, &name);
-            let absolute = self.root.join(as_path(&path));
-            let link = stamp.kind().is_symlink().then(|| self.link_within(&path));
-            let leads_outside = link == Some(None);
-            if leads_outside && let Ok(target) = rustix::fs::stat(&absolute) {
-                stamp = target.into();
-            }
-            if omission::is_internal(&name) {
-                self.omit(&path, OmissionCause::Internal);
-                continue;
-            }
-            let is_directory = stamp.kind().is_dir();
-            let verdict = rules.verdict(&absolute, is_directory);
-            let is_forced = verdict == IgnoreVerdict::Forced;
-            let is_ignored = matches!(verdict, IgnoreVerdict::Ignored | IgnoreVerdict::Excluded);
-            // The other version of a conflict has a name that ends with a tilde.
-            let may_be_result =
-                verdict == IgnoreVerdict::Ignored && link.is_none() && !name.ends_with(b"~");
-            let has_exception = || is_directory && rules.has_exception_below(&absolute, verdict);
-            let cause = match built_in_cause(&parent, &path, stamp, || is_forced) {
-                Some(cause) => Some(cause),
-                None if leads_outside && (!is_forced || stamp.kind().is_symlink()) => {
-                    Some(match is_ignored {
-                        true => OmissionCause::Ignored,
-                        false => OmissionCause::OutsideLink,
-                    })
-                }
-                None if !is_ignored || has_exception() => None,
-                None if is_directory && may_be_result && listing.examines(&absolute) => None,
-                None => {
-                    let is_small = stamp.kind().is_file() && stamp.len <= RESULT_LEN_MAX;
-                    if may_be_result && is_small && result_mark::is_on(&absolute) {
-                        listing.results.push((path.clone(), stamp));
-                    }
-                    Some(OmissionCause::Ignored)
-                }
-            };
-            match cause {
-                Some(cause) => self.omit(&path, cause),
-                None if is_directory => {
-                    (self.followed).extend(leads_outside.then(|| as_path(&path).to_owned()));
-                    listing.pending.push((path.clone(), rules.clone(), verdict));
-                }
-                None => {}
-            }
-            // An ignored directory is sent empty, because programs expect the one for their output.
-            if cause.is_none_or(|it| it == OmissionCause::Ignored && is_directory) {
-                let target = link.flatten().unwrap_or_default();
-                self.entries.insert(path, SelectedEntry { stamp, target });
-            }
+            self.add_listed((&parent, directory), &name?, &rules, listing)?;
             if self.entries.len() > ENTRIES_MAX {
                 break;
             }
+        }
+        listing.rules.insert(directory.to_owned(), rules);
+        Ok(())
+    }
+
+    /// Adds one entry of a directory, or notes why it is left out.
+    fn add_listed(
+        &mut self,
+        (parent, directory): (&File, &[u8]),
+        name: &[u8],
+        rules: &IgnoreFiles,
+        listing: &mut Listing,
+    ) -> io::Result<()> {
+        let Some(mut stamp) = FileStamp::at(parent, name)? else {
+            return Ok(());
+        };
+        let path = files::join(directory, name);
+        let absolute = self.root.join(as_path(&path));
+        let link = stamp.kind().is_symlink().then(|| self.link_within(&path));
+        let leads_outside = link == Some(None);
+        if leads_outside && let Ok(target) = rustix::fs::stat(&absolute) {
+            stamp = target.into();
+        }
+        if omission::is_internal(name) {
+            self.omit(&path, OmissionCause::Internal);
+            return Ok(());
+        }
+        let is_directory = stamp.kind().is_dir();
+        let verdict = rules.verdict(&absolute, is_directory);
+        let is_forced = verdict == IgnoreVerdict::Forced;
+        let is_ignored = matches!(verdict, IgnoreVerdict::Ignored | IgnoreVerdict::Excluded);
+        // The other version of a conflict has a name that ends with a tilde.
+        let may_be_result =
+            verdict == IgnoreVerdict::Ignored && link.is_none() && !name.ends_with(b"~");
+        let has_exception = || is_directory && rules.has_exception_below(&absolute, verdict);
+        let cause = match built_in_cause(parent, &path, stamp, || is_forced) {
+            Some(cause) => Some(cause),
+            None if leads_outside && (!is_forced || stamp.kind().is_symlink()) => {
+                Some(match is_ignored {
+                    true => OmissionCause::Ignored,
+                    false => OmissionCause::OutsideLink,
+                })
+            }
+            None if !is_ignored || has_exception() => None,
+            None if is_directory && may_be_result && listing.examines(&absolute) => None,
+            None => {
+                let is_small = stamp.kind().is_file() && stamp.len <= RESULT_LEN_MAX;
+                if may_be_result && is_small && result_mark::is_on(&absolute) {
+                    listing.results.push((path.clone(), stamp));
+                }
+                Some(OmissionCause::Ignored)
+            }
+        };
+        match cause {
+            Some(cause) => self.omit(&path, cause),
+            None if is_directory => {
+                (self.followed).extend(leads_outside.then(|| as_path(&path).to_owned()));
+                listing.pending.push((path.clone(), rules.clone(), verdict));
+            }
+            None => {}
+        }
+        // An ignored directory is sent empty, because programs expect the one for their output.
+        if cause.is_none_or(|it| it == OmissionCause::Ignored && is_directory) {
+            let target = link.flatten().unwrap_or_default();
+            self.entries.insert(path, SelectedEntry { stamp, target });
         }
         Ok(())
     }

@@ -8,14 +8,17 @@ use std::path::{Path, PathBuf};
 
 use allotment_files::internal::{Draft, FileMode};
 use prost::Message as _;
+use rustix::fs::FileType;
 
 use crate::digest::{Digest, read_chunks};
 use crate::files::{FileStamp, SECOND_NS, as_path};
 use crate::ignore_files::IgnoreFiles;
-use crate::manifest::{Manifest, ManifestEntry};
+use crate::manifest::{Manifest, ManifestEntry, PLACEHOLDER};
 use crate::omission::{OmissionCause, has_private_key};
+use crate::origin::ProjectOrigin;
 use crate::packs::BATCH_LEN;
-use crate::selection::{ProjectError, Selection, is_denied_or_gone};
+use crate::place;
+use crate::selection::{ProjectError, SelectedEntry, Selection, is_denied_or_gone};
 
 /// The kernel takes file times from a clock that ticks at least every 10 ms.
 const FINE_TICK_NS: i64 = 20_000_000;
@@ -41,39 +44,28 @@ impl Snapshot {
             root,
             entries: selected,
             mut omitted,
+            is_whole,
             ..
         } = selection;
         let mut cache = cache.and_then(|directory| DigestCache::open(directory, &root).ok());
         let mut entries = Vec::with_capacity(selected.len());
         for (path, selected) in selected {
-            let stamp = selected.stamp;
-            let mut entry = ManifestEntry {
-                path,
-                mode: stamp.mode,
-                contents: selected.target,
-                ..ManifestEntry::default()
-            };
-            if stamp.kind().is_file() {
-                let cause = match fill(&root, &mut entry, stamp, cache.as_mut()) {
-                    Ok(has_key) => {
-                        let path = || root.join(as_path(&entry.path));
-                        let is_secret = has_key && !IgnoreFiles::forces(&root, &path(), false);
-                        is_secret.then_some(OmissionCause::Secret)
-                    }
-                    Err(error) if is_denied_or_gone(&error) => Some(OmissionCause::Unreadable),
-                    Err(error) => {
-                        let path = root.join(as_path(&entry.path));
-                        return Err(ProjectError::Read { path, error });
-                    }
-                };
-                if let Some(cause) = cause {
-                    omitted.insert(as_path(&entry.path).to_owned(), cause);
-                    continue;
-                }
+            match read_entry(&root, path.clone(), &selected, cache.as_mut())? {
+                Ok(entry) => entries.push(entry),
+                Err(cause) => drop(omitted.insert(as_path(&path).to_owned(), cause)),
             }
-            entries.push(entry);
         }
         let _only_saves_time = cache.map(DigestCache::save);
+        place::mark_incomplete(&root, &mut entries, &omitted);
+        if entries.is_empty() {
+            entries.push(ManifestEntry {
+                path: PLACEHOLDER.to_owned(),
+                mode: FileType::Directory.as_raw_mode(),
+                ..ManifestEntry::default()
+            });
+        }
+        let origin = ProjectOrigin::of(&root, is_whole);
+        entries[0].origin = origin.and_then(|it| serde_json::to_string(&it).ok());
         let manifest = Manifest::new(entries)?;
         Ok(Self {
             root,
@@ -108,6 +100,35 @@ impl Snapshot {
         }
         wanted.clear();
         Ok(batch)
+    }
+}
+
+/// A selected entry with its digests, or why its contents leave it out.
+pub(crate) fn read_entry(
+    root: &Path,
+    path: Vec<u8>,
+    selected: &SelectedEntry,
+    cache: Option<&mut DigestCache>,
+) -> Result<Result<ManifestEntry, OmissionCause>, ProjectError> {
+    let mut entry = ManifestEntry {
+        path,
+        mode: selected.stamp.mode,
+        contents: selected.target.clone(),
+        ..ManifestEntry::default()
+    };
+    if !selected.stamp.kind().is_file() {
+        return Ok(Ok(entry));
+    }
+    let filled = fill(root, &mut entry, selected.stamp, cache);
+    let path = || root.join(as_path(&entry.path));
+    match filled {
+        Ok(true) if !IgnoreFiles::forces(root, &path(), false) => Ok(Err(OmissionCause::Secret)),
+        Ok(_) => Ok(Ok(entry)),
+        Err(error) if is_denied_or_gone(&error) => Ok(Err(OmissionCause::Unreadable)),
+        Err(error) => Err(ProjectError::Read {
+            path: path(),
+            error,
+        }),
     }
 }
 
@@ -148,7 +169,7 @@ struct CachedFile {
 }
 
 /// The digests of one project's files, stored as a checksum and a sequence of [`CachedFile`]s.
-struct DigestCache {
+pub(crate) struct DigestCache {
     known: BTreeMap<Vec<u8>, CachedFile>,
     draft: Draft,
     started_ns: i64,

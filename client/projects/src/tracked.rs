@@ -5,17 +5,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Write as _};
 use std::mem::MaybeUninit;
-use std::ops::Range;
 use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::fs::{AtFlags, FileType, OFlags, RawDir, fchmod, mkdirat, symlinkat, unlinkat};
 
 use crate::archive::ResultHeader;
 use crate::digest::read_chunks;
-use crate::files::{self, FileStamp, SECOND_NS, permissions};
-use crate::manifest::Manifest;
+use crate::files::{self, FileStamp, SECOND_NS, ancestors, permissions};
+use crate::manifest::{Manifest, ManifestEntry, PLACEHOLDER};
 use crate::omission::{self, OmissionCause};
 use crate::selection::is_denied_or_gone;
 
@@ -35,8 +34,19 @@ pub struct FileVersion {
 }
 
 impl FileVersion {
-    const fn kind(&self) -> FileType {
+    pub(crate) const fn kind(&self) -> FileType {
         FileType::from_raw_mode(self.mode)
+    }
+}
+
+impl From<&ManifestEntry> for FileVersion {
+    fn from(entry: &ManifestEntry) -> Self {
+        Self {
+            mode: entry.mode,
+            len: entry.len,
+            modified_ns: entry.modified_ns,
+            contents: Some(entry.contents.clone()),
+        }
     }
 }
 
@@ -116,6 +126,8 @@ fn walk(
     let (mut pending, mut buffer) = (vec![scope.to_owned()], [MaybeUninit::uninit(); 16 << 10]);
     while let Some(directory) = pending.pop() {
         let parent = &files::open_directory(root, &directory)?;
+        // A directory's access time shows whether the command has listed it.
+        let _of_another_user = rustix::fs::fcntl_setfl(parent, OFlags::NOATIME);
         let mut entries = RawDir::new(parent, &mut buffer);
         while let Some(entry) = entries.next().transpose()? {
             let name = entry.file_name().to_bytes();
@@ -126,16 +138,6 @@ fn walk(
         }
     }
     Ok(())
-}
-
-/// The paths below a directory other than the top. `0` is the byte after the slash.
-fn below(directory: &[u8]) -> Range<Vec<u8>> {
-    [directory, b"/"].concat()..[directory, b"0"].concat()
-}
-
-/// The directories above a path, without the top.
-fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
-    memchr::memchr_iter(b'/', path).map(|at| &path[..at])
 }
 
 /// Adds a scope, unless another one has it.
@@ -194,41 +196,22 @@ impl TrackedTree {
     pub(crate) fn expect_manifest(&mut self, manifest: &Manifest) {
         self.expire();
         self.entries.retain(|path, _| manifest.get(path).is_some());
-        for entry in &manifest.entries {
-            let version = FileVersion {
-                mode: entry.mode,
-                len: entry.len,
-                modified_ns: entry.modified_ns,
-                contents: Some(entry.contents.clone()),
-            };
-            self.expect(&entry.path, Some(version));
+        for entry in manifest.entries.iter().filter(|it| it.path != PLACEHOLDER) {
+            self.expect(&entry.path, Some(entry.into()));
         }
-    }
-
-    fn within<'a>(
-        &'a self,
-        scope: &[u8],
-    ) -> impl Iterator<Item = (&'a Vec<u8>, &'a TrackedEntry)> + use<'a> {
-        let rest = match scope {
-            WHOLE => self.entries.range::<Vec<u8>, _>(..),
-            _ => self.entries.range(below(scope)),
-        };
-        self.entries.get_key_value(scope).into_iter().chain(rest)
     }
 
     /// The expected directories at or below `scope`.
     pub fn directories(&self, scope: &[u8]) -> impl Iterator<Item = &[u8]> + use<'_> {
-        let directories = self
-            .within(scope)
-            .filter(|(_, it)| it.version.kind().is_dir());
+        let directories =
+            files::within(&self.entries, scope).filter(|(_, it)| it.version.kind().is_dir());
         directories.map(|(path, _)| &path[..])
     }
 
     /// The entries at or below `scope` that the latest listing has not found.
     fn unlisted(&self, scope: &[u8]) -> impl Iterator<Item = &Vec<u8>> + use<'_> {
-        let entries = self
-            .within(scope)
-            .filter(|(_, it)| it.listing != self.n_listings);
+        let entries =
+            files::within(&self.entries, scope).filter(|(_, it)| it.listing != self.n_listings);
         entries.map(|(path, _)| path)
     }
 
@@ -343,32 +326,135 @@ impl TrackedTree {
 
     /// Expects nothing at or below a path.
     fn forget(&mut self, scope: &[u8]) {
-        for path in Vec::from_iter(self.within(scope).map(|(path, _)| path.clone())) {
+        for path in
+            Vec::from_iter(files::within(&self.entries, scope).map(|(path, _)| path.clone()))
+        {
             self.expect(&path, None);
         }
     }
 
-    /// Makes a change that a command has made in another copy of the directory.
-    pub(crate) fn repeat(
+    /// Makes a change that was made in another copy of the directory. It touches nothing else.
+    ///
+    /// # Errors
+    /// The data cannot be read, or the directory cannot be changed.
+    pub fn repeat(
         &mut self,
         root: &File,
-        change: &ResultHeader,
+        path: &[u8],
+        mut version: FileVersion,
         data: &mut dyn Read,
     ) -> io::Result<()> {
-        let version = FileVersion {
-            mode: change.mode,
-            len: change.len,
-            modified_ns: change.modified_ns,
-            contents: Some(change.target.clone()).filter(|it| !it.is_empty()),
+        let (directory, name) = files::split(path);
+        let parent = match files::open_directory(root, directory) {
+            Err(error) if files::is_no_directory(&error) && version.mode == 0 => return Ok(()),
+            Err(error) if files::is_no_directory(&error) => {
+                let directory_version = FileVersion {
+                    mode: FileType::Directory.as_raw_mode(),
+                    ..FileVersion::default()
+                };
+                for above in ancestors(path) {
+                    self.repeat(root, above, directory_version.clone(), &mut io::empty())?;
+                }
+                files::open_directory(root, directory)?
+            }
+            parent => parent?,
         };
-        if change.skipped.is_some() {
+        match FileStamp::at(&parent, name)?.map(|it| it.kind().is_dir()) {
+            Some(true) if version.kind().is_dir() => return Ok(()),
+            Some(true) => files::remove_tree(&parent, name)?,
+            Some(false) => unlinkat(&parent, name, AtFlags::empty())?,
+            None => {}
+        }
+        self.forget(path);
+        if version.mode == 0 {
             return Ok(());
         }
-        self.forget(&change.path);
-        self.expect(&change.path, (change.mode != 0).then_some(version));
-        let mut source =
-            |_: &[u8], _: &FileVersion, file: &mut File| io::copy(data, file).map(drop);
-        self.restore(root, &mut source).map(drop)
+        let mut written = None;
+        create(&parent, path, &version, &mut |_, version, file| {
+            let contents = read_chunks(&mut *data, version.len, |it| file.write_all(it))?;
+            written = Some(contents);
+            Ok(())
+        })?;
+        let stamp = FileStamp::at(&parent, name)?;
+        if let Some((contents, stamp)) = written.zip(stamp) {
+            (version.contents, version.len) = (Some(contents), stamp.len);
+        }
+        self.insert(path.to_owned(), version, stamp);
+        Ok(())
+    }
+
+    /// Like [`Self::repeat`], but keeps the inode of a file if it is among `open`, so that what a
+    /// process writes to it later is not lost.
+    ///
+    /// # Errors
+    /// The data cannot be read, or the directory cannot be changed.
+    pub fn repeat_while_open(
+        &mut self,
+        (root, open): (&File, &BTreeSet<u64>),
+        path: &[u8],
+        mut version: FileVersion,
+        data: &mut dyn Read,
+    ) -> io::Result<()> {
+        let (directory, name) = files::split(path);
+        let found = files::open_directory(root, directory)
+            .ok()
+            .and_then(|parent| {
+                let stamp = FileStamp::at(&parent, name).ok()??;
+                let is_open = stamp.kind().is_file() && open.contains(&stamp.inode);
+                (is_open && version.kind().is_file()).then_some((parent, stamp))
+            });
+        let Some((parent, stamp)) = found else {
+            return self.repeat(root, path, version, data);
+        };
+        if self.entries.get(path).and_then(|it| it.stamp) != Some(stamp) {
+            // It has changes that were not sent yet. Their delivery keeps both versions.
+            return Ok(());
+        }
+        fchmod(
+            files::open_entry(&parent, name, OFlags::RDONLY)?,
+            permissions(0o600),
+        )?;
+        let mut file = files::open_entry(&parent, name, OFlags::WRONLY | OFlags::TRUNC)?;
+        version.contents = Some(read_chunks(data, version.len, |it| file.write_all(it))?);
+        fchmod(&file, permissions(version.mode | 0o400))?;
+        set_past_time(&file, version.modified_ns)?;
+        let stamp = FileStamp::of(&file)?;
+        version.len = stamp.len;
+        self.forget(path);
+        self.insert(path.to_owned(), version, Some(stamp));
+        Ok(())
+    }
+
+    /// Takes the expected files that the directory has as untouched, without reading them.
+    ///
+    /// # Errors
+    /// The directory cannot be read.
+    pub fn adopt(&mut self, root: &File) -> io::Result<()> {
+        walk(root, WHOLE, &mut |found| {
+            if let Some(entry) = self.entries.get_mut(found.path) {
+                entry.stamp = Some(found.stamp);
+            }
+            Ok(true)
+        })
+    }
+
+    /// Reads the files that look untouched. Those whose contents differ are written again by the
+    /// next restore, and their number is returned.
+    pub(crate) fn verify(&mut self, root: &File) -> io::Result<usize> {
+        let mut n_damaged = 0;
+        self.expire();
+        walk(root, WHOLE, &mut |found| {
+            if let Some(entry) = self.entries.get_mut(found.path)
+                && found.stamp.kind().is_file()
+                && entry.is_untouched(found)
+                && !has_contents(found, &entry.version)
+            {
+                entry.stamp = None;
+                n_damaged += 1;
+            }
+            Ok(!found.is_closed_directory())
+        })?;
+        Ok(n_damaged)
     }
 
     /// Takes a change as the version that the next command gets.
@@ -465,13 +551,17 @@ fn create(
 /// Whether a file still is this version. One that was written again with the same contents is a
 /// result, which another job of its array must not replace.
 fn is_unchanged(found: &FoundEntry<'_>, version: &FileVersion) -> bool {
+    (found.stamp.mode, found.stamp.len) == (version.mode | 0o400, version.len)
+        && found.stamp.modified_ns <= version.modified_ns.max(0)
+        && has_contents(found, version)
+}
+
+fn has_contents(found: &FoundEntry<'_>, version: &FileVersion) -> bool {
     let digests = || {
         let file = files::open_entry(found.parent, found.name, OFlags::RDONLY)?;
         contents_of(file, version.len)
     };
-    (found.stamp.mode, found.stamp.len) == (version.mode | 0o400, version.len)
-        && found.stamp.modified_ns <= version.modified_ns.max(0)
-        && (version.contents.as_ref()).is_some_and(|it| digests().is_ok_and(|found| found == *it))
+    (version.contents.as_ref()).is_some_and(|it| digests().is_ok_and(|found| found == *it))
 }
 
 /// The change of an entry that may differ from its `base`.

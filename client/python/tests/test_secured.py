@@ -75,13 +75,15 @@ class Secured(FunctionsTest):
             f"map --function {name}",
             f"logs {name}",
             f"function add {name} other.py",
+            f"function rm {name}",
         ):
-            self.assertIn("another user's Python executor", self.teammate.run(f"allot {line}", "1\n", code=2)[1])
+            denied = self.teammate.run(f"allot {line}", "1\n", code=2)[1]
+            self.assertIn("another user's map or Python executor", denied)
         self.assertIn("s3cret", json.dumps(self.alpha.show(name)))
         self.assertNotIn("s3cret", json.dumps(self.teammate.show(name)))
         for option, cause in [("host_user='daemon'", "as:daemon"), ("role='beta'", "run:beta")]:
             self.assertIn(cause, self.teammate.run(self.script(self.teammate, f"Executor({option})"), code=1)[1])
-        self.teammate.sh(f"allot function rm {name}")
+        self.cluster.allot("function", "rm", name)
         self.assertIn("was deleted", process.communicate("\n", DEADLINE)[0])
 
     def test_workers_have_the_callers_account_or_else_one_of_their_own(self):
@@ -112,8 +114,8 @@ class Secured(FunctionsTest):
                 print(pool.submit(open, "missing").exception().__cause__, file=sys.stderr)"""
         out, err = self.alpha.run(self.script(self.alpha, script))
         self.assertEqual(out, "a a\nab b\nabc c\n")
-        self.assertEqual([it.read_text() for it in sorted(self.alpha.home.glob("study/out/deep/*"))], ["abc!", "abcde"])
-        self.assertRegex(err, r"(?s)version is out/deep/log\.~\d+~.*has only the project: sent project")
+        self.assertEqual([it.read_text() for it in sorted(self.alpha.home.glob("study/out/deep/*"))], ["abc!de"])
+        self.assertRegex(err, r"has only the project: sent project")
 
     def test_environments_are_built_once_from_files_as_people_save_them(self):
         member, wheels = self.beta, self.shared / "wheels"

@@ -19,6 +19,8 @@ pub(crate) use crate::wire::{ProjectCall, ProjectReply};
 pub(crate) const UPLOAD_PATH: &str = "/allot.batch.Projects/Upload";
 pub(crate) const LIST_PATH: &str = "/allot.batch.Projects/List";
 pub(crate) const PRUNE_PATH: &str = "/allot.batch.Projects/Prune";
+/// The metadata key with which `FetchOutput` returns what an unfinished job has written so far.
+pub(crate) const UNFINISHED_HEADER: &str = "allot-unfinished";
 const SCHEME: &str = "allot-project:";
 /// A job's results travel as one output file in the project's directory, whose name starts with
 /// this. The process that writes it there unpacks it.
@@ -156,7 +158,8 @@ impl ResultsArchive {
         if !notes.is_empty()
             && let Ok(file) = rustix::fs::openat(root, name, flags, Mode::from_raw_mode(0o666))
         {
-            let lines = notes.iter().map(|it| format!("job {}: {it}\n", self.job));
+            let lines = notes.iter().map(|it| it.to_string().replace('\n', " "));
+            let lines = lines.map(|it| format!("job {}: {it}\n", self.job));
             // The results are in place, and holding the job would make it run again.
             let _ = File::from(file).write_all(String::from_iter(lines).as_bytes());
         }

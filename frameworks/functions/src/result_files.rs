@@ -10,13 +10,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use allotment_projects::delivery::ResultOrigin;
-use allotment_projects::internal::{ResultDirectory, ResultHeader, ResultNote};
+use allotment_projects::internal::{LiveProject, ResultDirectory, ResultHeader, ResultNote};
 use anyhow::Context as _;
 use bytes::{Buf as _, Bytes};
 use prost::Message as _;
 
 use crate::archive::enclosed;
 use crate::executor::relay::ReturnedFiles;
+use crate::executor::sync::SharedFiles;
 use crate::job::{JobOutput, JobRecord};
 use crate::link::BATCH_LEN;
 use crate::map::body::{ResultBody, Spool};
@@ -36,6 +37,10 @@ pub struct ResultFiles {
     pub followed: BTreeSet<PathBuf>,
     /// Those of the inputs, from `start`. Another thread adds them.
     followed_by_inputs: Arc<Mutex<BTreeSet<PathBuf>>>,
+    /// The paths that commands have written, if later commands get them.
+    pub(crate) written: Option<Vec<PathBuf>>,
+    /// Every worker makes the same ones.
+    remarks: BTreeSet<String>,
     spool: Spool,
 }
 
@@ -50,6 +55,8 @@ impl ResultFiles {
             is_durable,
             followed: BTreeSet::new(),
             followed_by_inputs: Arc::default(),
+            written: None,
+            remarks: BTreeSet::new(),
             spool: Spool::default(),
         }
     }
@@ -87,6 +94,7 @@ impl ResultFiles {
         (directory.followed).extend(links.iter().map(|it| self.start.join(it)));
         directory.followed.append(&mut self.followed);
         directory.is_durable = self.is_durable;
+        directory.shares_results = self.written.is_some();
         let origin = ResultOrigin::new(number.to_string(), self.submitted_ns);
         let mut delivery = directory.begin(&origin);
         delivery.is_of_failure = !is_success;
@@ -121,13 +129,27 @@ impl ResultFiles {
             }
         }
         printed.push(rest.encode_to_vec().into());
-        Ok((printed, delivery.finish().notes))
+        let mut report = delivery.finish();
+        self.written
+            .iter_mut()
+            .for_each(|it| it.append(&mut report.paths));
+        report.notes.retain(|note| match note {
+            ResultNote::Remark(text) => self.remarks.insert(text.clone()),
+            _ => true,
+        });
+        Ok((printed, report.notes))
     }
 }
 
-/// The receiver of an executor's files.
-pub const fn of_executor(returned: &mut ReturnedFiles) -> &mut ResultFiles {
-    &mut returned.files
+/// Lets an executor's calls see the later changes of its project, which has sent these links as
+/// directories.
+pub fn share_project(
+    returned: &mut ReturnedFiles,
+    project: LiveProject,
+    followed: BTreeSet<PathBuf>,
+) {
+    (returned.files.followed, returned.files.written) = (followed, Some(Vec::new()));
+    returned.shared = Some(Arc::new(Mutex::new(SharedFiles::new(project))));
 }
 
 /// The records of data that follow a file's, and the rest of the current one.

@@ -9,7 +9,7 @@ use allotment_types::Role;
 use tonic::Code;
 
 /// `None` on an unsecured cluster, and on errors, which the subscription then reports.
-async fn caller(ctx: &ClusterClient) -> Option<Caller> {
+pub(crate) async fn caller(ctx: &ClusterClient) -> Option<Caller> {
     Credentials::of_process().ok()?.material()?;
     let mut access = AccessClient::new(ctx.leader().await.ok()?);
     let view = access.who_am_i(WhoAmIRequest {}).await.ok()?.into_inner();
@@ -24,8 +24,12 @@ async fn caller(ctx: &ClusterClient) -> Option<Caller> {
 /// The role `*` and the local account. Where those are not allowed, the user's first role and the
 /// account of their name in the cluster.
 pub async fn role_and_account(ctx: &ClusterClient) -> (Role, String) {
+    role_and_account_of(caller(ctx).await.as_ref())
+}
+
+pub(crate) fn role_and_account_of(caller: Option<&Caller>) -> (Role, String) {
     let local = allotment_operator::host::user();
-    let Some(caller) = caller(ctx).await else {
+    let Some(caller) = caller else {
         return (Role::star(), local);
     };
     let first = caller.roles().next().and_then(|role| role.parse().ok());

@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use allotment_proto::allot::operator_server::Operator;
 use allotment_proto::{allot, mesos};
+use allotment_security::internal::{is_of_a_user, is_of_named_function};
 use allotment_security::teams::{TaskScope, app_of_task};
-use allotment_security::{Object, Right};
+use allotment_security::{Object, PrincipalKind, Right};
 use allotment_types::AgentId;
 use futures_util::StreamExt as _;
 use tonic::{Request as GrpcRequest, Response, Status};
@@ -70,14 +71,35 @@ impl CoreService {
         }
     }
 
-    /// Requires a permission in the role of every matching task.
+    /// The user to whom a task belongs, unless that is its team. `stated` is the owner that its
+    /// framework has named, or `None` for a forgotten task, whose user then has an empty name.
+    pub(super) fn user_of_task(
+        &self,
+        id: &str,
+        stated: Option<Option<String>>,
+        principal: Option<&str>,
+    ) -> Option<String> {
+        if is_of_named_function(id) {
+            return None;
+        }
+        let is_forgotten = stated.is_none() && is_of_a_user(id);
+        let is_user = |name: &&str| {
+            // The users of an identity provider are not in the table.
+            let known = self.table.borrow().access.by_name(name);
+            known.is_none_or(|it| it.kind() == Some(PrincipalKind::User))
+        };
+        let named = stated.flatten().or_else(|| is_forgotten.then(String::new));
+        named.or_else(|| principal.filter(is_user).map(str::to_owned))
+    }
+
+    /// Requires the permission to stop every matching task.
     async fn may_kill(
         &self,
         call: &AuthenticatedCall,
         kill: &allot::KillTaskRequest,
     ) -> Result<(), Status> {
         call.set_audit_object(format!("task {}", kill.task_id));
-        if call.caller.can(Right::Run, Object::Cluster) {
+        if call.caller.can(Right::Operate, Object::Cluster) {
             return Ok(());
         }
         let query = allot::ListTasksRequest {
@@ -92,14 +114,21 @@ impl CoreService {
                 kill.task_id
             )));
         }
+        let frameworks = self.frameworks().await?;
         for task in tasks {
             let app = app_of_task(&task.id);
+            let framework = frameworks.iter().find(|it| it.id == task.framework_id);
+            let principal = framework.and_then(|it| it.principal.as_deref());
+            let owner = self.user_of_task(&task.id, Some(task.owner), principal);
             let scope = TaskScope {
                 role: Some(&task.role),
                 app: app.as_deref(),
-                owner: task.owner.as_deref(),
+                owner: owner.as_deref(),
             };
-            call.caller.may_access(Right::Run, scope).map_err(denied)?;
+            let is_own_framework = principal.is_some() && principal == call.caller.name();
+            if !is_own_framework {
+                call.caller.may_access(Right::Run, scope).map_err(denied)?;
+            }
         }
         Ok(())
     }
@@ -244,7 +273,7 @@ impl Operator for CoreService {
         let request = request.into_inner();
         let id = &request.framework_id;
         call.set_audit_object(format!("framework {id}"));
-        if !call.caller.can(Right::Run, Object::Cluster) {
+        if !call.caller.can(Right::Operate, Object::Cluster) {
             let mut matching = self.frameworks().await?;
             matching.retain(|f| f.id == *id || f.name == *id);
             if matching.is_empty() {
@@ -253,14 +282,24 @@ impl Operator for CoreService {
                 )));
             }
             for framework in matching {
-                let is_own = framework.principal.as_deref() == call.caller.name();
-                let mut roles = framework.roles.iter();
-                let shares_all = roles.all(|role| call.caller.can(Right::Run, Object::Role(role)));
-                if !is_own && (!shares_all || framework.roles.is_empty()) {
+                let principal = framework.principal.as_deref();
+                let is_of_user = self.user_of_task("", Some(None), principal).is_some();
+                let right = if is_of_user {
+                    Right::Operate
+                } else {
+                    Right::Run
+                };
+                let (caller, roles) = (&call.caller, &framework.roles);
+                let may_remove = principal == caller.name()
+                    || caller.can(right, Object::Cluster)
+                    || !roles.is_empty()
+                        && roles.iter().all(|it| caller.can(right, Object::Role(it)));
+                if !may_remove {
                     return Err(Status::permission_denied(format!(
-                        "{} lacks the permission `run` in the roles of framework {}; ask its \
+                        "{caller} lacks the permission `{}` in the roles of framework {}; ask its \
                          owner or an operator",
-                        call.caller, framework.name
+                        right.as_str(),
+                        framework.name
                     )));
                 }
             }

@@ -111,6 +111,14 @@ impl FetchCache {
         })
     }
 
+    /// Deletes the files that are not in use. Blocks.
+    pub(super) fn clear(&self) {
+        let evicted = self.lock().evict(0);
+        for number in evicted {
+            let _ = fs::remove_file(self.directory.join(number.to_string()));
+        }
+    }
+
     /// The size of the complete files.
     pub(super) fn used_bytes(&self) -> u64 {
         let index = self.lock();

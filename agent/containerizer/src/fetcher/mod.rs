@@ -38,7 +38,10 @@ use destination::{PartialFetchFile, base_name, output_name};
 use error::FetchFileError;
 pub(crate) use error::FetchUrisError;
 use extract::{ArchiveFormat, ExtractionLimits};
-pub(crate) use projects::{ProjectFetchError, Projects};
+pub(crate) use projects::{
+    ProjectFetchError, ProjectPlacement, Projects, TEMPORARY_DIRECTORY, TaskFileSystem, TaskRoot,
+};
+pub use projects::{has_unpacked_results, stream_results};
 
 /// The uid, gid and supplementary groups to fetch as.
 pub(crate) type FetchUser = (u32, u32, Vec<u32>);

@@ -1,9 +1,6 @@
 //! Prepares an init for its next container.
 
-use std::ffi::OsStr;
 use std::os::fd::OwnedFd;
-use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
 
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, setns, unshare};
@@ -84,8 +81,7 @@ impl ContainerInit {
             unshare(self.recreated_namespaces).map_err(failed)?;
         }
         if let Some(mounts) = &mut self.mounts {
-            let sandbox = Path::new(OsStr::from_bytes(&launch.directory));
-            mounts.adopt_trees(trees.into_iter(), sandbox);
+            mounts.adopt_trees(trees.into_iter(), &launch);
             mounts.mount_per_container()?;
             mounts.close_trees();
         }

@@ -25,6 +25,7 @@ use super::cgroup_view::CgroupView;
 use super::cgroups::ContainerCgroups;
 use super::error::{IsolateError, IsolatorProbeError};
 use super::mount_paths::to_errno;
+use super::project_mount::MountedProject;
 use super::root::RootFs;
 use super::spec::{IsolationSpec, MountTarget, Mounts};
 use super::{Isolate, IsolatorHost, mount_paths, namespaces, populate, secret, warm_root};
@@ -42,7 +43,7 @@ const READ_ONLY_IN_PROC: [&CStr; 5] = [
 ];
 
 /// The sandbox directory that a task sees as `/tmp`.
-const TMP: &str = ".tmp";
+const TMP: &str = crate::fetcher::TEMPORARY_DIRECTORY;
 
 #[derive(Debug)]
 pub(super) struct Filesystem {
@@ -99,6 +100,7 @@ impl Isolate for Filesystem {
             protect_proc: is_root || launch.root.is_some(),
             shm_bytes,
             tmp: None,
+            project: MountedProject::of(launch),
             volumes: Vec::new(),
             account_files: launch
                 .account_files
@@ -124,6 +126,8 @@ impl Isolate for Filesystem {
                 mounts.tmp = Some(own_tmp(launch)?);
             }
         }
+        // The user chooses the mount point, where a setuid program could find a library.
+        spec.hardening.no_new_privs |= mounts.project.is_some();
         spec.mounts = Some(mounts);
         Ok(())
     }
@@ -314,6 +318,9 @@ impl Mounts {
             tmp.mount().map_err(stage_error(SpawnStage::Mount))?;
         }
         self.mount_volumes()?;
+        if let Some(project) = &self.project {
+            project.mount().map_err(stage_error(SpawnStage::Mount))?;
+        }
         self.root.as_ref().map_or(Ok(()), RootFs::finish)
     }
 
@@ -365,6 +372,7 @@ impl Mounts {
     /// Whether [`Self::mount_per_container`] mounts anything.
     pub(in super::super) fn has_per_container_mounts(&self) -> bool {
         self.has_image()
+            || self.project.is_some()
             || (self.layout()).is_none_or(|layout| layout.own_tmp || layout.shm_bytes.is_some())
     }
 
@@ -391,6 +399,7 @@ impl Mounts {
             protect_proc: self.protect_proc,
             shm_bytes: self.shm_bytes,
             own_tmp: self.tmp.is_some(),
+            has_project: self.project.is_some(),
             account_files: self.account_files.clone(),
         })
     }
@@ -415,13 +424,15 @@ impl Mounts {
         trees.map_err(|error| IsolateError::PrivateTmp { error })
     }
 
-    /// Adopts the [`trees`](Self::trees) received from another process, for the container in
-    /// `sandbox`.
+    /// Adopts the [`trees`](Self::trees) received from another process, for the container of
+    /// `launch`.
     pub(in super::super) fn adopt_trees(
         &mut self,
         mut trees: impl Iterator<Item = OwnedFd>,
-        sandbox: &Path,
+        launch: &LaunchRequest,
     ) {
+        let sandbox = sandbox_path(launch);
+        self.project = MountedProject::of(launch);
         self.tmp = trees.next().map(|tree| PrivateTmp {
             tree,
             sandbox: trees.next().map(|tree| (tree, sandbox.to_owned())),
@@ -439,6 +450,7 @@ pub(in super::super) struct MountLayout {
     protect_proc: bool,
     shm_bytes: Option<u64>,
     own_tmp: bool,
+    has_project: bool,
 }
 
 impl PrivateTmp {

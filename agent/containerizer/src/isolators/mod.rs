@@ -20,7 +20,8 @@
 //!   are hidden from it.
 //! - For an image: [`cgroup_view`] is its `/sys/fs/cgroup`, [`populate`] fills its empty volumes,
 //!   [`tmpfs`] mounts its in-memory file systems, and [`hooks`] runs the hooks of its GPUs.
-//! - [`mount_paths`]: the sources of mounts, and their mount points.
+//! - [`mount_paths`]: the sources of mounts, and their mount points. [`project_mount`]: a project
+//!   at its user's own path.
 //! - [`warm_root`]: an image that stays mounted for the next container, if its [`directory_state`]
 //!   is unchanged.
 //! - [`shared`]: the volumes and the IPC namespace of a task's group.
@@ -59,6 +60,7 @@ mod nnp;
 mod oom;
 mod pids;
 mod populate;
+mod project_mount;
 mod resize;
 mod rlimits;
 mod root;

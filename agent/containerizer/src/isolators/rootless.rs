@@ -106,6 +106,7 @@ impl RootlessIsolator {
             protect_proc: false,
             shm_bytes: shm_bytes.or(default),
             tmp: None,
+            project: None,
             volumes: Vec::new(),
             account_files: None,
             dev: None,

@@ -11,6 +11,7 @@ use super::controller::CgroupSetting;
 use super::devices::OwnDev;
 use super::error::IsolateError;
 use super::filesystem::PrivateTmp;
+use super::project_mount::MountedProject;
 use super::root::RootFs;
 use super::rootless::UserNamespace;
 
@@ -85,6 +86,7 @@ pub(in super::super) struct Mounts {
     pub(super) protect_proc: bool,
     pub(super) shm_bytes: Option<u64>,
     pub(super) tmp: Option<PrivateTmp>,
+    pub(super) project: Option<MountedProject>,
     pub(super) volumes: Vec<PreparedVolume>,
     /// A directory whose `passwd` and `group` replace those in `/etc`.
     pub(super) account_files: Option<PathBuf>,

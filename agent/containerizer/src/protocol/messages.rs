@@ -205,6 +205,24 @@ pub(in super::super) struct LaunchRequest {
     /// The name of the container whose cgroups it joins, instead of having its own.
     #[prost(string, optional, tag = "30")]
     pub(in super::super) enclosing: Option<String>,
+    /// Set if a task without an image has its project at the user's own path.
+    #[prost(message, optional, boxed, tag = "31")]
+    pub(in super::super) project: Option<Box<ProjectMount>>,
+}
+
+/// The mount point of a project, whose directories the host may lack.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(crate) struct ProjectMount {
+    /// The canonical path of the deepest directory above it that the task has anyway.
+    #[prost(string, tag = "1")]
+    pub(crate) ancestor: String,
+    /// The path from there.
+    #[prost(string, tag = "2")]
+    pub(crate) below: String,
+    /// The sandbox directory that takes the place of `ancestor`, with a mount point for each of its
+    /// entries. `None` if `ancestor` is the private `/tmp`, which already has the directories.
+    #[prost(string, optional, tag = "3")]
+    pub(crate) replacement: Option<String>,
 }
 
 impl LaunchRequest {

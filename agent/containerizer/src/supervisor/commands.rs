@@ -262,6 +262,7 @@ impl LauncherSupervisor {
                                 sandbox,
                                 devices,
                                 sandbox_fd,
+                                project: None,
                             });
                             let is_plain = prepared.launch.uris.is_empty()
                                 && project::grant_of(&prepared.launch).is_none()
@@ -296,6 +297,7 @@ impl LauncherSupervisor {
             sandbox,
             devices,
             sandbox_fd,
+            project,
         } = prepared;
         let mut live = self.lock();
         let parent = launch.nested.as_ref().map(|nesting| {
@@ -346,6 +348,9 @@ impl LauncherSupervisor {
             .confinement
             .disk_limit_bytes
             .filter(|_| self.settings.limits_disk() && parent_number.is_none());
+        if let Some(placement) = project {
+            project::enter(&mut request, &launch, placement);
+        }
         request.beside = parent_number;
         request.devices = devices.devices;
         if let Some(root) = &mut request.root {
@@ -495,6 +500,7 @@ impl LauncherSupervisor {
             root: image
                 .zip(launch.image.as_ref())
                 .map(|(image, requested)| Box::new(image.to_wire(&launch.container, requested))),
+            project: None,
             network: false,
             n_shared: 0,
             hostname: provided.and_then(|provided| provided.hostname.clone()),

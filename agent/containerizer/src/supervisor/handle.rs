@@ -98,6 +98,8 @@ pub(crate) struct PreparedContainer {
     pub(super) devices: GrantedDevices,
     /// For a nested container, its open sandbox directory, in which files are created.
     pub(in super::super) sandbox_fd: Option<OwnedFd>,
+    /// Set once its project is staged, if it has that at the user's own path.
+    pub(super) project: Option<crate::fetcher::ProjectPlacement>,
 }
 
 /// How the agent reaches a container's port.

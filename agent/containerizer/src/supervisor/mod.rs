@@ -165,7 +165,7 @@ impl LauncherSupervisor {
                     reason = self.write_requests(write, &mut commands) => LauncherStopReason::Lost(reason),
                     reason = self.read_events(read, inbox) => LauncherStopReason::Lost(reason),
                     () = self.watch_disks() => LauncherStopReason::Stop,
-                    never = user_cache::sweep_periodically(&self.settings.work_dir) => match never {},
+                    never = user_cache::sweep_periodically(&self.settings.work_dir, &self.settings.fetcher) => match never {},
                 }
             };
             let reason = match stop_reason {

@@ -12,6 +12,7 @@ use super::rootless::is_rootless;
 use super::user::ContainerUser;
 use super::volume_owner::{VolumeUse, chown_tree};
 use super::{LauncherSupervisor, project, sandbox_login};
+use crate::fetcher::TaskRoot;
 use crate::isolation::Isolator;
 use crate::spec::ContainerLaunch;
 use crate::spec::image::SANDBOX;
@@ -50,10 +51,26 @@ impl LauncherSupervisor {
             .settings
             .provisioner
             .shared_volumes_for(&prepared.launch);
+        // A mount point that the user chooses is safe only without setuid programs.
+        let can_mount = [needed, Isolator::LinuxNnp]
+            .iter()
+            .all(|it| self.isolation.contains(it));
+        let host_root = match can_mount && !is_rootless() {
+            true => TaskRoot::Host {
+                has_private_tmp: self.settings.isolators.own_tmp
+                    || prepared.launch.confinement.prefers_private_tmp,
+            },
+            false => TaskRoot::Shared,
+        };
         let task = tokio::spawn(async move {
             let mut prepared = prepared;
             let staged = async {
-                let PreparedContainer { launch, user, .. } = &mut *prepared;
+                let PreparedContainer {
+                    launch,
+                    user,
+                    project: placement,
+                    ..
+                } = &mut *prepared;
                 let has_files = !launch.uris.is_empty();
                 if launch
                     .attempt
@@ -98,9 +115,12 @@ impl LauncherSupervisor {
                 }
                 // This follows the image, whose user owns the files.
                 if let Some(grant) = &project {
-                    fetcher
-                        .fetch_project(grant, &sandbox, user.host_credentials())
-                        .await?;
+                    let image = provided.as_ref().and_then(|it| it.image.as_ref());
+                    let task = project::file_system(launch, image, host_root);
+                    let fetched =
+                        fetcher.fetch_project(grant, &sandbox, user.host_credentials(), &task);
+                    *placement = fetched.await?;
+                    project::adapt(launch, grant, placement.as_ref());
                 }
                 for volume in volumes {
                     let (owners, container, user) =

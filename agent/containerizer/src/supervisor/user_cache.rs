@@ -19,6 +19,7 @@ use nix::unistd::geteuid;
 use super::permissions::{directories_in, make_private};
 use super::user::ContainerUser;
 use crate::clock;
+use crate::fetcher::Fetcher;
 use crate::spec::ContainerLaunch;
 use crate::spec::confinement::{ContainerVolume, MountSource};
 
@@ -84,13 +85,17 @@ pub(super) fn in_environment(
     ("/bin/sh".to_owned(), words.collect())
 }
 
-/// Deletes the entries that are no longer used.
-pub(super) async fn sweep_periodically(work_dir: &Path) -> Infallible {
+/// Deletes the entries that are no longer used. On a full disk the fetcher's caches go too, well
+/// before any sandbox.
+pub(super) async fn sweep_periodically(work_dir: &Path, fetcher: &Fetcher) -> Infallible {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
-        let work_dir = work_dir.to_owned();
+        let (work_dir, fetcher) = (work_dir.to_owned(), fetcher.clone());
         let swept = tokio::task::spawn_blocking(move || {
             let is_full = statvfs(&work_dir).is_ok_and(|it| it.blocks_free() < it.blocks() / 10);
+            if is_full {
+                fetcher.clear_caches();
+            }
             sweep(&work_dir, clock::now(), is_full);
         });
         let _repeated_later = swept.await;

@@ -1,5 +1,6 @@
 //! Projects with real processes: on one machine here, and from a laptop in [`laptop`].
 
+mod hidden;
 pub(crate) mod laptop;
 mod unnamed;
 
@@ -200,6 +201,29 @@ fn waiting_work_keeps_its_snapshot_through_edits_a_prune_and_a_restore() {
         .sh("allot project prune; find ../new/batch/files -type f")
         .ok();
     assert_eq!(left, "2 snapshot(s) deleted\n");
+}
+
+#[test]
+fn a_release_repeats_the_transfer_of_results_and_not_the_job() {
+    let project = LocalProject::start();
+    for (n, flag) in [(1, "--project ."), (2, "--no-project")] {
+        let runs = text(&project.path("../runs")).to_owned();
+        let job = format!(
+            "echo run >> {runs}; until [ -d {runs}.gate{n} ]; do sleep 0.1; done; echo {n} > result"
+        );
+        project.sh(&format!("mkdir own; cd own; allot job run {flag} -- sh -c '{job}'; cd ..; mv own {runs}.gate{n}")).ok();
+        eventually("the job is held", || {
+            (project
+                .sh(&format!("allot why {n}.0"))
+                .ok()
+                .contains("without running it again"))
+            .then_some(())
+        });
+        let script = format!(
+            "mkdir own; (allot job release {n}; allot job wait {n}) >&2; cat own/result; rm -r own; wc -l < {runs}"
+        );
+        assert_eq!(project.sh(&script).ok(), format!("{n}\n{n}\n"));
+    }
 }
 
 #[test]

@@ -97,6 +97,9 @@ class Dispatcher(threading.Thread):
         self._explain_at = time.monotonic() + EXPLAIN_AFTER_SECONDS
         self._explained: str | None = None
         self._notes: set[str] = set()
+        self._follows_files = bool(relay.greeting.get("follows_files"))
+        self._first_submitted: int | None = None
+        """The first call that may follow a change of files which the relay has yet to look for."""
 
     # --- Any thread may call these methods. ---
 
@@ -106,10 +109,13 @@ class Dispatcher(threading.Thread):
         if self.is_closing:
             raise RuntimeError("cannot schedule new futures after shutdown")
 
-    def add(self, call: Call) -> None:
+    def add(self, call: Call, may_follow_change: bool = True) -> None:
+        index = call.future.index
         with self._lock:
             self.check_open()
-            self._pending[call.future.index] = call
+            self._pending[index] = call
+            if may_follow_change and (self._first_submitted is None or index < self._first_submitted):
+                self._first_submitted = index
         if self._is_asleep or self.window.n_calls < self.window.n_workers:
             self._wake()
 
@@ -214,6 +220,11 @@ class Dispatcher(threading.Thread):
     def _send(self) -> bool:
         while self.window.has_room() and self._start_next():
             pass
+        if self._follows_files and self._first_submitted is not None:
+            # It is taken after the calls and sent before them, so that it covers all of them.
+            with self._lock:
+                first, self._first_submitted = self._first_submitted, None
+            self._unsent.insert(0, record(records.SUBMITTED, NUMBER.pack(first)))
         if self._reported_backlog != (backlog := len(self._pending)):
             self._reported_backlog = backlog
             self._unsent.append(record(records.BACKLOG, NUMBER.pack(backlog)))

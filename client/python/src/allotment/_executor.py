@@ -191,7 +191,12 @@ class Executor(futures.Executor):
         prefix = self._encoder.prefix(function)
         fingerprint = self._fingerprints.of(function) if self._checkpoint else None
         window = self._dispatcher.window
-        submissions = (self._submit(function, args, {}, prefix, fingerprint) for args in items)
+        # Reading these runs no code of the user, so later calls need not fetch the files of earlier ones.
+        is_plain = all(type(it) in (list, tuple, set, dict, range) for it in iterables)
+        submissions = (
+            self._submit(function, args, {}, prefix, fingerprint, n == 0 or not is_plain)
+            for n, args in enumerate(items)
+        )
         self._maps.add(lazy := LazyMap(submissions, buffersize, lambda: window.n_workers))
         return lazy.results(deadline, chunksize > 1)
 
@@ -228,6 +233,7 @@ class Executor(futures.Executor):
         kwargs: dict[str, Any],
         prefix: PickleStream | None = None,
         fingerprint: bytes | None = None,
+        may_follow_change: bool = True,
     ) -> Submission:
         self._dispatcher.check_open()
         future: CallFuture[Any] = CallFuture(self._dispatcher)
@@ -245,7 +251,7 @@ class Executor(futures.Executor):
         except Exception as error:
             future.set_exception(error)
             return future, None
-        self._dispatcher.add(Call(future, encoded, key))
+        self._dispatcher.add(Call(future, encoded, key), may_follow_change)
         return future, encoded
 
 

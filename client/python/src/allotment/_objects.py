@@ -5,12 +5,14 @@ from __future__ import annotations
 import errno
 import fcntl
 import functools
+import hashlib
 import io
 import marshal
 import mmap
 import os
 import pickle
 import sys
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -22,6 +24,8 @@ DIVIDED = b"D"
 MAPPED_LEN_MIN = 8 << 20
 """A smaller buffer is read, because each memory map takes a file descriptor."""
 CACHE_LEN_MAX = 16 << 30
+UNCHECKED_SECONDS_MAX = 60
+"""An object that no call has used for longer may have left the page cache, so its digest is checked."""
 
 
 def main_namespace() -> dict[str, Any]:
@@ -30,6 +34,14 @@ def main_namespace() -> dict[str, Any]:
 
 def cached_function(function: Callable[..., Any], parameters: dict[str, Any]) -> Any:
     return functools.lru_cache(**parameters)(function)
+
+
+def _digest(file: io.FileIO) -> bytes:
+    file.seek(0)
+    digest = hashlib.sha256()
+    while part := file.read(MAPPED_LEN_MIN):
+        digest.update(part)
+    return digest.digest()
 
 
 class _JoinedFiles(io.RawIOBase):
@@ -86,6 +98,8 @@ class ObjectCache:
         try:
             # One worker downloads, and the others wait. If it is lost, the next one continues its file.
             fcntl.flock(file, fcntl.LOCK_EX)
+            if time.time() - os.fstat(file.fileno()).st_mtime > UNCHECKED_SECONDS_MAX and _digest(file) != digest:
+                file.truncate(0)
             if file.seek(0, os.SEEK_END) < length:
                 self._download(file, digest, length)
             os.utime(file.fileno())

@@ -25,7 +25,7 @@ FAILED = 9
 """The call has ended without a result from Python."""
 STDOUT = 10
 STDERR = 11
-# Only `allot` sees the kinds 12 and 13, which carry files.
+# Only `allot` sees the kinds 12, 13 and 19, which carry files.
 NEED = 14
 """A worker asks for a part of an object, by its digest and an offset."""
 EXITING = 15
@@ -34,6 +34,8 @@ DONE = 16
 """An `ENDING`, and the rest of the pickled result."""
 DATA = 17
 """A part of the pickled result. An empty one discards the parts before it."""
+SUBMITTED = 18
+"""The calls from this index on need the caller's files as they are now."""
 
 RETURNED, RAISED, NOT_INITIALIZED = range(3)
 """How a call has ended."""
@@ -44,6 +46,10 @@ POSITION = struct.Struct(">QQ")
 REQUEST = struct.Struct(">32sQ")
 ENDING = struct.Struct(">Bf")
 """How a call has ended, and its duration in seconds."""
+
+GENERATION = struct.Struct(">cQ")
+"""It precedes a call's payload once files have changed. It starts with one of the next two."""
+NEEDS_FILES, HAS_FILES = b"G", b"H"
 
 SETUP_DIGEST = bytes(32)
 """Names the object that each worker fetches before its first call."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import faulthandler
+import importlib
 import io
 import marshal
 import os
@@ -17,6 +18,7 @@ from . import _records as records
 from ._objects import ObjectCache, main_namespace
 from ._records import RecordSocket, record
 from ._results import ResultPickler, describe_exception
+from ._sources import ImportedSources
 
 _PLAIN_TYPES = (type(None), bool, int, float, str, bytes)
 
@@ -33,6 +35,8 @@ class Worker:
         self._own_globals: dict[str, Any] = {}
         """The globals of `__main__` that the caller's values no longer replace."""
         self._unsent = bytearray()
+        self._generation = 0
+        self._sources = ImportedSources()
 
     def serve(self) -> None:
         faulthandler.enable()
@@ -45,7 +49,11 @@ class Worker:
         while not is_last:
             payload = self._link.receive(records.CALL)
             started = time.perf_counter()
+            if payload[:1] in (records.NEEDS_FILES, records.HAS_FILES):
+                self._on_generation(*records.GENERATION.unpack_from(payload))
+                del payload[: records.GENERATION.size]
             ending = self._run(payload)
+            self._sources.update()
             n_calls += 1
             is_last = ending == records.NOT_INITIALIZED or n_calls == self._setup["calls_max"]
             for output in (sys.__stdout__, sys.__stderr__):
@@ -63,6 +71,21 @@ class Worker:
             if len(self._unsent) >= records.PART_LEN:
                 self._link.send(record(records.DATA, data=self._unsent))
                 self._unsent.clear()
+
+    def _on_generation(self, state: bytes, generation: int) -> None:
+        if generation <= self._generation:
+            return
+        self._generation = generation
+        importlib.invalidate_caches()
+        notes = [
+            f"{os.path.basename(path)} has changed, but the workers that have imported it keep the old code; "
+            "create a new Executor"
+            for path in self._sources.changed()
+        ]
+        if state == records.NEEDS_FILES and self._settings["copy"]:
+            notes.append(f"the workers on {os.uname().nodename} do not get your changed files; upgrade that agent")
+        for note in notes:
+            self._link.send(record(records.NOTE, note.encode(errors="replace")))
 
     def _run(self, payload: bytearray) -> int:
         failure, namespace = records.NOT_INITIALIZED, main_namespace()

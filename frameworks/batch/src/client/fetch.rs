@@ -5,7 +5,9 @@ use std::io::BufRead as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use allotment_proto::internal::allot::{JobActionRequest, JobId, JobSelection, ListHistoryRequest};
+use allotment_proto::internal::allot::{
+    JobActionRequest, JobId, JobSelection, ListHistoryRequest, ListJobsRequest,
+};
 
 use super::newer_files::{FetchedJob, NewerFiles};
 use super::remarks::{FetchRemarks, JobOutcome};
@@ -149,6 +151,73 @@ pub async fn fetch(
     })
 }
 
+/// Fetches what the selected jobs in these `states` have written in their projects so far. The jobs
+/// stay as they are.
+pub async fn fetch_unfinished(
+    batch: &mut BatchConnection,
+    selection: &JobSelection,
+    (states, scope): (&[&str], FetchScope),
+) -> anyhow::Result<FetchOutcome> {
+    /// A file that shrinks while it is read ends an attempt.
+    const ATTEMPTS: usize = 3;
+    let mut request = ListJobsRequest {
+        selection: Some(selection.clone()),
+        states: states.iter().map(|it| (*it).to_owned()).collect(),
+        whole: Some(true),
+        ..ListJobsRequest::default()
+    };
+    let host = nix::unistd::gethostname().unwrap_or_default();
+    let (mut report, mut newer, mut failure) =
+        (FetchReport::default(), NewerFiles::default(), None);
+    loop {
+        let page = batch.queue().list_jobs(request.clone()).await;
+        let page = page.map_err(|it| batch.call_error(&it))?.into_inner();
+        for job in page.jobs.iter().filter(|it| it.starts > 0) {
+            let Some(spec) = job
+                .spec
+                .as_deref()
+                .filter(|it| crate::internal::project::is_in(it))
+            else {
+                continue;
+            };
+            if let Some(other) = &job_options::of(spec).submit_host
+                && **other != *host
+                && scope != FetchScope::AnyHost
+            {
+                report.other_hosts.insert(other.clone());
+                continue;
+            }
+            let mut fetched = spool::fetch(batch, job.into(), &mut newer).await;
+            for _ in 1..ATTEMPTS {
+                if fetched.is_err() {
+                    fetched = spool::fetch(batch, job.into(), &mut newer).await;
+                }
+            }
+            match fetched {
+                Ok(None) => report.n_jobs += 1,
+                Ok(Some(status)) => report.denied = Some(batch.call_error(&status)),
+                Err(error) => drop(failure.get_or_insert(error)),
+            }
+            report
+                .clusters
+                .insert((job.cluster, spec.initial_dir().into()));
+        }
+        request.after = page.jobs.last().map(|it| JobId {
+            cluster: it.cluster,
+            proc: it.proc,
+        });
+        if !page.more {
+            newer.sync()?;
+            let notes = newer.into_notes();
+            return Ok(FetchOutcome {
+                report,
+                notes,
+                failure,
+            });
+        }
+    }
+}
+
 async fn remove(
     queue: &dyn Connect,
     batch: &mut BatchConnection,
@@ -239,7 +308,14 @@ pub fn take_notes(directory: &Path, cluster: u32) -> Vec<String> {
     let Ok(file) = crate::owner::read(None, &path) else {
         return Vec::new();
     };
-    let mut lines = std::io::BufReader::new(file).lines().map_while(Result::ok);
+    // The jobs of an array often have the same note.
+    let mut seen = BTreeSet::new();
+    let is_new =
+        |line: &String| seen.insert(line.split_once(": ").map_or(&**line, |it| it.1).to_owned());
+    let mut lines = std::io::BufReader::new(file)
+        .lines()
+        .map_while(Result::ok)
+        .filter(is_new);
     let mut notes = Vec::from_iter(lines.by_ref().take(NOTES_MAX));
     match lines.count() {
         0 => drop(std::fs::remove_file(path)),

@@ -24,7 +24,7 @@ const NOTES_MAX: usize = 10;
 pub(crate) struct FetchedJob {
     pub(super) key: JobKey,
     submitted: Option<SystemTime>,
-    ended: Option<SystemTime>,
+    pub(super) ended: Option<SystemTime>,
     has_failed: bool,
     /// Its other results follow the projects' rule, so its streams too replace only results.
     keeps_edits: bool,

@@ -18,7 +18,7 @@ use crate::file_chunks::{self, CHUNK_BYTES_MAX, FileChunks};
 use crate::internal::client::QueueCalls as _;
 use crate::internal::core::outside_machine::{self, AUTOMATIC_SPOOL, OutsideRejection};
 use crate::internal::core::{job::n_nodes, spool};
-use crate::internal::project::ResultsArchive;
+use crate::internal::project::{ResultsArchive, UNFINISHED_HEADER};
 use crate::internal::submit::spec;
 use crate::internal::table::{ROWS_FILE, ROWS_SPOOL};
 
@@ -140,11 +140,18 @@ pub(crate) async fn fetch(
     job: FetchedJob,
     newer: &mut NewerFiles,
 ) -> anyhow::Result<Option<tonic::Status>> {
-    let request = ShowJobRequest {
+    let mut request = tonic::Request::new(ShowJobRequest {
         job: job.key.into(),
-    };
+    });
+    if job.ended.is_none() {
+        request.metadata_mut().insert(UNFINISHED_HEADER, 1.into());
+    }
     let mut pieces = match batch.queue().fetch_output(request).await {
         Err(status) if status.code() == tonic::Code::PermissionDenied => return Ok(Some(status)),
+        // Release 0.3.0 has the output only of finished jobs.
+        Err(status) if status.code() == tonic::Code::NotFound && job.ended.is_none() => {
+            return Ok(None);
+        }
         answer => answer.map_err(|s| batch.call_error(&s))?.into_inner(),
     };
     let mut draft = None;

@@ -118,7 +118,7 @@ twin! {
         pub last_run: Option<Box<JobRun>>,
         pub reason: Option<Arc<str>>,
         pub edits: Option<Box<JobSpec>>,
-    } + { launched_with: None }
+    } + { launched_with: None, is_removed: false, stall: None }
 }
 
 impl BatchJob {

@@ -96,7 +96,7 @@ twin! {
         #[prost(bool, tag = "15")] pub evicting: bool,
         #[prost(bool, tag = "16")] pub has_kept_output: bool,
         #[prost(message, optional, tag = "17")] pub undelivered: Option<StoredEnding>,
-    } + { launched_with: None }
+    } + { launched_with: None, is_removed: false }
 }
 
 twin! {

@@ -161,6 +161,16 @@ impl QueueCore {
         self.materialize_for_removal(now, key);
         self.begin_completing(now, key);
         self.log_eviction(now, key, reason);
+        self.begin_removal(now, key, reason) || self.remove_at_once(now, key, reason, uid)
+    }
+
+    fn remove_at_once(
+        &mut self,
+        now: Timestamp,
+        key: JobKey,
+        reason: &str,
+        uid: Option<u32>,
+    ) -> bool {
         let Some(StoppedJob { acknowledgement }) = self.stop(key, None) else {
             return false;
         };
@@ -182,11 +192,19 @@ impl QueueCore {
         reason: &str,
     ) -> bool {
         // A hold would discard the output of a run that has ended.
-        if self.jobs.get(&key).is_none_or(|job| job.hold().is_some()) || self.is_undelivered(key) {
+        if self
+            .jobs
+            .get(&key)
+            .is_none_or(|job| job.hold().is_some() || job.is_removed)
+            || self.is_undelivered(key)
+        {
             return false;
         }
         if self.begin_eviction(now, key, Some((code, subcode)), reason) {
             return true;
+        }
+        if self.results.contains_key(&key) {
+            return false;
         }
         if code == HELD_BY_USER {
             self.log_eviction(now, key, reason);
@@ -208,10 +226,13 @@ impl QueueCore {
         }
         let has_run = job.running().is_some();
         self.log(now, key, JobLogEvent::Released { reason });
-        if has_run {
-            self.cancel_hold(now, key);
-        } else {
+        if !has_run {
             self.make_idle(now, key, None);
+            return true;
+        }
+        self.retry_transfer(key);
+        if self.jobs.get(&key).is_some_and(|job| job.hold().is_some()) {
+            self.cancel_hold(now, key);
         }
         true
     }
@@ -219,6 +240,7 @@ impl QueueCore {
     fn can_vacate(&self, key: JobKey) -> bool {
         self.jobs.get(&key).is_some_and(|job| {
             job.hold().is_none()
+                && !job.is_removed
                 && job
                     .running()
                     .is_some_and(|running| running.ending.is_none())
@@ -231,7 +253,11 @@ impl QueueCore {
             && (self.begin_eviction(now, key, None, reason) || self.requeue(now, key, reason, None))
     }
 
+    /// It also ends a removal that waits for the run's files.
     fn vacate_fast(&mut self, now: Timestamp, key: JobKey, reason: &str) -> bool {
+        if self.jobs.get(&key).is_some_and(|job| job.is_removed) {
+            return self.remove_at_once(now, key, reason, None);
+        }
         self.can_vacate(key) && self.requeue(now, key, reason, Some(Duration::ZERO))
     }
 

@@ -112,13 +112,15 @@ impl QueueCore {
         }
     }
 
-    /// Holds or requeues a job whose evicted run has ended. Returns `false` if the run was not
+    /// Holds, requeues or removes a job whose evicted run has ended. Returns `false` if the run was not
     /// evicted.
     pub(super) fn end_eviction(&mut self, now: Timestamp, key: JobKey, run: &ActiveRun) -> bool {
         let (Some(eviction), Some(job)) = (run.eviction, self.jobs.get_mut(&key)) else {
             return false;
         };
-        if let Some((code, subcode)) = eviction.hold {
+        if job.is_removed {
+            self.end_removal(now, key);
+        } else if let Some((code, subcode)) = eviction.hold {
             job.state = BatchJobState::Held { code, subcode };
             self.persist_job(key);
         } else {

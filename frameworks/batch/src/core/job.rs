@@ -572,6 +572,11 @@ pub struct BatchJob {
     pub edits: Option<Box<JobSpec>>,
     /// The program and files in `edits` at the latest launch, if they have been edited since.
     pub launched_with: Option<Box<JobSpec>>,
+    /// It was removed, and leaves the queue once its run has returned its files.
+    pub is_removed: bool,
+    /// The hold code and subcode while the transfer of its results waits for a release. It is not
+    /// stored, so the next leader tries the transfer again.
+    pub stall: Option<(u8, u8)>,
 }
 
 impl BatchJob {
@@ -591,6 +596,8 @@ impl BatchJob {
             reason: None,
             edits: None,
             launched_with: None,
+            is_removed: false,
+            stall: None,
         }
     }
 
@@ -608,8 +615,16 @@ impl BatchJob {
         self.exit = running.usage.map(|(usage, _)| usage).or(self.exit);
     }
 
-    /// Its hold code and subcode. It counts as held while its run is stopped for a hold.
+    /// Its hold code and subcode. It counts as held while its run is stopped for a hold, and while
+    /// the transfer of its results has stalled.
     pub fn hold(&self) -> Option<(u32, u32)> {
+        let stall = self
+            .stall
+            .map(|(code, subcode)| (code.into(), subcode.into()));
+        stall.or_else(|| self.stored_hold())
+    }
+
+    pub(super) fn stored_hold(&self) -> Option<(u32, u32)> {
         match &self.state {
             BatchJobState::Idle => None,
             BatchJobState::Running(running) => running.eviction.as_ref()?.hold,

@@ -45,6 +45,9 @@ pub const SUMMARY_ATTRIBUTES: [&str; 20] = [
 /// HTCondor's default for spooled jobs: they stay in the queue for ten days so that their output
 /// can be fetched.
 const SPOOLED_LEAVE_IN_QUEUE: &str = "JobStatus == 4 && time() - CompletionDate < 864000";
+/// A job with a project also has files after its removal.
+const PROJECT_LEAVE_IN_QUEUE: &str =
+    "(JobStatus == 3 || JobStatus == 4) && time() - EnteredCurrentStatus < 864000";
 
 /// An ad under construction.
 struct JobAdBuilder<'a> {
@@ -390,7 +393,13 @@ fn add_spec_attributes(ad: &mut JobAdBuilder<'_>, spec: &JobSpec) {
         ad.expression(&format!("Request{}", request.name), &request.value);
     }
     if spec.spool.is_some() {
-        ad.expression("LeaveJobInQueue", SPOOLED_LEAVE_IN_QUEUE);
+        let has_files = crate::internal::project::is_in(spec);
+        let expression = if has_files {
+            PROJECT_LEAVE_IN_QUEUE
+        } else {
+            SPOOLED_LEAVE_IN_QUEUE
+        };
+        ad.expression("LeaveJobInQueue", expression);
     }
     ad.expressions(spec.policies.as_ref());
     if let Some(options) = &spec.options {

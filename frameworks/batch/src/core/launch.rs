@@ -162,7 +162,8 @@ pub(super) fn build(
     });
 
     let mut env = base_environment(context.size.cpus_milli, image);
-    let reads_ads = has_inputs
+    // The input of a job with a project may be only its interrupted run's files.
+    let reads_ads = has_inputs && !(is_resumed && crate::internal::project::is_in(spec))
         || spec.job_ad == Some(true)
         || !context.ports.is_empty()
         || !context.hosts.is_empty();

@@ -1,6 +1,6 @@
 //! The lifecycle of runs: status updates, completion and loss.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use super::job::{BatchJob, BatchJobState, JobKey, RunEnding, RunExit};
 use super::output_transfer::estimate_bytes;
 use super::policies::{ExitPolicyVerdict, may_stay_in_queue};
 use super::record::{QueueRecord, StoredEnd};
+use super::results::not_resumed_remark;
 use super::updates::{RunUpdate, codes, interpret_update, usage_at_limit};
 use super::{FinishedJob, OutputTransferError, QueueCore, QueueEffect, checkpoints, shell};
 use crate::summary::JobPhase;
@@ -144,11 +145,24 @@ impl QueueCore {
         self.pass_slot_on(key, &update);
         let image = self.clusters.get(&key.cluster);
         let image = image.and_then(|cluster| cluster.image(key.proc));
+        let has_files = || update.sandbox.is_some() && self.has_project_results(key);
         let run_update = match interpret_update(&update, failed_step, image) {
+            RunUpdate::Hold {
+                code: codes::LIMIT,
+                subcode,
+                reason,
+            } if has_files() => {
+                self.record_usage_at_limit(now, key, &update, subcode);
+                self.results.entry(key).or_default().limit = Some((subcode, reason));
+                let running = self.jobs.get(&key).and_then(BatchJob::running);
+                let usage = running.and_then(|it| it.usage).unwrap_or_default().0;
+                RunUpdate::Exited(usage, None)
+            }
             // Every kill has a grace period, in which the job can save its state.
             RunUpdate::Lost(reason)
-                if update.state == TaskState::TaskKilled
-                    && has_started
+                if (update.state == TaskState::TaskKilled
+                    || update.reason == Some(Reason::ContainerLimitation) && has_files())
+                    && (has_started || update.exit.is_some() && has_files())
                     && self.saves_on_eviction(key) =>
             {
                 if !is_evicted {
@@ -160,21 +174,17 @@ impl QueueCore {
             RunUpdate::Hold { reason, .. } if is_evicted => RunUpdate::Lost(reason),
             run_update => run_update,
         };
-        let Some(running) = self.jobs.get_mut(&key).and_then(BatchJob::running_mut) else {
-            return;
-        };
         if let RunUpdate::Hold {
             code: codes::LIMIT,
             subcode,
             ..
         } = run_update
         {
-            let limit = (subcode == codes::LIMIT_MEMORY).then_some(size.memory_mib);
-            running.usage = Some((
-                usage_at_limit(&update, running.usage.map(|it| it.0), limit),
-                now,
-            ));
+            self.record_usage_at_limit(now, key, &update, subcode);
         }
+        let Some(running) = self.jobs.get_mut(&key).and_then(BatchJob::running_mut) else {
+            return;
+        };
         match run_update {
             RunUpdate::Alive => {}
             // The agent repeats this message, so it is not persisted.
@@ -211,29 +221,49 @@ impl QueueCore {
                 );
             }
             RunUpdate::Hold {
-                code: codes::LIMIT,
-                subcode: codes::LIMIT_MEMORY,
-                reason,
-            } if self.retry_memory_mib(key).is_some() => {
-                self.try_with_more_memory(now, key, &reason);
-            }
-            RunUpdate::Hold {
                 code,
                 subcode,
                 reason,
             } => {
                 self.detach_run(key);
-                self.hold_without_run(now, key, code, subcode, &reason);
+                self.hold_or_retry(now, key, (code, subcode), &reason);
             }
             RunUpdate::Lost(reason) => self.lose_run(now, key, &reason),
         }
         self.out.then.extend(acknowledgement.map(QueueEffect::Call));
     }
 
-    /// Requeues a job with more memory, as `retry_request_memory` specifies.
-    fn try_with_more_memory(&mut self, now: Timestamp, key: JobKey, reason: &str) {
-        let memory_mib = self.retry_memory_mib(key).unwrap_or_default();
-        self.detach_run(key);
+    fn record_usage_at_limit(
+        &mut self,
+        now: Timestamp,
+        key: JobKey,
+        update: &Update,
+        subcode: u32,
+    ) {
+        let Some(job) = self.jobs.get_mut(&key) else {
+            return;
+        };
+        let limit = (subcode == codes::LIMIT_MEMORY).then_some(job.size.memory_mib);
+        if let Some(running) = job.running_mut() {
+            running.usage = Some((
+                usage_at_limit(update, running.usage.map(|it| it.0), limit),
+                now,
+            ));
+        }
+    }
+
+    /// Holds a job that no longer has a run, or requeues it as `retry_request_memory` specifies.
+    fn hold_or_retry(
+        &mut self,
+        now: Timestamp,
+        key: JobKey,
+        (code, subcode): (u32, u32),
+        reason: &str,
+    ) {
+        let is_for_memory = (code, subcode) == (codes::LIMIT, codes::LIMIT_MEMORY);
+        let Some(memory_mib) = is_for_memory.then(|| self.retry_memory_mib(key)).flatten() else {
+            return self.hold_without_run(now, key, code, subcode, reason);
+        };
         let edits = self.jobs.get(&key).and_then(|job| job.edits.as_deref());
         let edits = JobSpec {
             memory_mib: Some(memory_mib),
@@ -325,21 +355,31 @@ impl QueueCore {
         }
         // A short run may end before it was ever seen running.
         self.on_started(now, key);
-        let running = self.jobs.get(&key).and_then(BatchJob::running);
-        let transfer = running.and_then(|running| {
-            let end = (ending.exit, ending.has_timed_out);
-            self.output_transfer_for(key, (&running.run, 0), end, sandbox.as_ref())
-        });
+        let (mut transfers, end) = (VecDeque::new(), (ending.exit, ending.has_timed_out));
+        if let Some((job, running)) = self.jobs.get(&key).and_then(|it| Some((it, it.running()?))) {
+            let plan = |is_evicted| {
+                self.plan_output(key, (&running.run, 0), end, sandbox.as_ref(), is_evicted)
+                    .map(|it| *it)
+            };
+            let has_limit = self.results.get(&key).is_some_and(|it| it.limit.is_some());
+            let is_interrupted = running.eviction.is_some() || has_limit;
+            if !is_interrupted || self.has_project_results(key) {
+                transfers.extend(plan(false));
+            }
+            if is_interrupted && !job.is_removed {
+                transfers.extend(plan(true));
+            }
+        }
         let summary = sandbox.unwrap_or_default();
-        let sent = transfer.as_ref().map_or(0, |it| {
+        let sent = transfers.front().map_or(0, |it| {
             estimate_bytes(&it.files, it.wanted.as_ref(), &summary)
         });
         if let Some(running) = self.jobs.get_mut(&key).and_then(BatchJob::running_mut) {
-            running.ending = Some(RunEnding { sent, ..ending });
+            let ending = running.ending.insert(RunEnding { sent, ..ending });
+            not_resumed_remark(&summary).inspect(|it| ending.add_remark(it));
         }
-        match transfer {
-            Some(transfer) => self.out.then.push(QueueEffect::Transfer(transfer)),
-            None => self.finish_run(now, key),
+        if !self.begin_transfers(key, transfers) {
+            self.finish_run(now, key);
         }
     }
 
@@ -370,6 +410,7 @@ impl QueueCore {
                 let reason = format!("cannot transfer {error}; release the job to run it again");
                 self.hold_and_acknowledge(now, key, code, 0, &reason);
             }
+            Ok(()) if self.continue_transfers(key) => {}
             Ok(()) => self.finish_run(now, key),
             Err(OutputTransferError::Write {
                 path,
@@ -389,21 +430,22 @@ impl QueueCore {
                     nix::libc::ENOENT => "create its directory",
                     _ => "make it writable",
                 };
+                if self.has_returned_results(key) {
+                    let reason = format!(
+                        "its files have come back, but cannot be stored for its next run: {error}; \
+                         release the job to run it without them"
+                    );
+                    return self.hold_and_acknowledge(now, key, code, errno, &reason);
+                }
+                if self.has_results(key) {
+                    let problem = format!("cannot write {path}: {error}; {fix}");
+                    return self.stall(now, key, (code, errno), &problem);
+                }
                 let mut reason = format!("cannot write {path}: {error}; {fix} and release the job");
                 if code == codes::INITIAL_DIR && errno.cast_signed() == nix::libc::ENOENT {
                     reason += ", or submit it with a spool if the queue does not see your machine";
                 }
                 self.hold_and_acknowledge(now, key, code, errno, &reason);
-            }
-            Err(OutputTransferError::Fetch { name, error })
-                if name == allotment_projects::task::RESULTS_FILE =>
-            {
-                let reason = format!(
-                    "cannot transfer its results from the agent, which needs as much free disk as \
-                     they take to pack them: {error}; copy them from its sandbox, or release the job \
-                     to run it again"
-                );
-                self.hold_and_acknowledge(now, key, codes::TRANSFER_OUTPUT, 0, &reason);
             }
             Err(OutputTransferError::Fetch { name, .. })
                 if name.contains(char::REPLACEMENT_CHARACTER) =>
@@ -414,6 +456,10 @@ impl QueueCore {
                      transfer_output_files"
                 );
                 self.hold_and_acknowledge(now, key, codes::TRANSFER_OUTPUT, 0, &reason);
+            }
+            Err(OutputTransferError::Fetch { error, .. }) if self.has_results(key) => {
+                let problem = format!("cannot transfer its results from the agent: {error}");
+                self.stall(now, key, (codes::TRANSFER_OUTPUT, 0), &problem);
             }
             Err(OutputTransferError::Fetch { name, error }) => {
                 let reason = format!(
@@ -487,6 +533,9 @@ impl QueueCore {
         subcode: u32,
         reason: &str,
     ) {
+        if self.jobs.get(&key).is_some_and(|it| it.is_removed) {
+            return self.lose_run(now, key, reason);
+        }
         let ending = self.detach_run(key).and_then(|running| running.ending);
         if let (Some(job), Some(ending)) = (self.jobs.get_mut(&key), &ending) {
             job.exit = Some(ending.exit);
@@ -527,13 +576,18 @@ impl QueueCore {
         if self.waits_for_nodes(now, key) || self.awaits_delivery(key) {
             return;
         }
+        let limit = self.results.get_mut(&key).and_then(|it| it.limit.take());
         let Some(running) = self.detach_run(key) else {
             return;
         };
-        if running.eviction.is_some() && self.saves_on_eviction(key) {
+        if (running.eviction.is_some() || limit.is_some()) && self.saves_on_eviction(key) {
             self.adopt_checkpoint(key);
         }
-        let was_evicted = self.end_eviction(now, key, &running);
+        let mut was_evicted = self.end_eviction(now, key, &running);
+        if let Some((subcode, reason)) = limit.filter(|_| !was_evicted) {
+            self.hold_or_retry(now, key, (codes::LIMIT, subcode), &reason);
+            was_evicted = true;
+        }
         let Some(mut ending) = running.ending else {
             return;
         };
@@ -674,6 +728,7 @@ impl QueueCore {
             end.phase == JobPhase::Completed,
             end.phase == JobPhase::Cancelled,
         );
+        let keeps_output = !removed || self.may_have_project_files(key);
         if self.jobs.get(&key).is_some_and(|job| job.checkpoints > 0) {
             let directory = self.access(key).map(|access| access.checkpoints(key));
             self.out.then.extend(directory.map(QueueEffect::Discard));
@@ -685,7 +740,7 @@ impl QueueCore {
         };
         let stored = StoredEnd {
             sequence: self.next_sequence,
-            left: !removed && may_stay_in_queue(&job.spec(key, cluster)),
+            left: keeps_output && may_stay_in_queue(&job.spec(key, cluster)),
             removed,
             success,
             at: now.as_nanos(),

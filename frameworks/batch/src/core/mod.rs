@@ -103,6 +103,7 @@ pub mod record;
 pub mod remote_files;
 pub(crate) mod removal;
 pub(crate) mod rerun;
+mod results;
 pub mod schedules;
 pub mod sharing;
 mod shell;
@@ -588,6 +589,8 @@ pub struct QueueCore {
     dependencies: dependencies::JobDependencies,
     rack_searches: racks::RackSearches,
     completing: BTreeMap<TaskId, crate::summary::ClusterSummary>,
+    /// The commands whose runs have ended, and whose files are on their way.
+    results: BTreeMap<JobKey, results::PendingResults>,
     stated_layouts: layouts::StatedLayouts,
     mails: mail::JobMails,
     /// The time of the current step.
@@ -619,6 +622,7 @@ impl QueueCore {
             dependencies: dependencies::JobDependencies::default(),
             rack_searches: racks::RackSearches::default(),
             completing: BTreeMap::new(),
+            results: BTreeMap::new(),
             stated_layouts: layouts::StatedLayouts::default(),
             mails: mail::JobMails::new(now),
             now,

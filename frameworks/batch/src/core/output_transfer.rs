@@ -85,9 +85,26 @@ impl QueueCore {
     pub(super) fn output_transfer_for(
         &self,
         key: JobKey,
+        run_and_node: (&JobRun, u32),
+        end: (RunExit, bool),
+        sandbox: Option<&SandboxSummary>,
+    ) -> Option<Box<OutputTransfer>> {
+        let is_evicted = self
+            .jobs
+            .get(&key)?
+            .running()
+            .is_some_and(|it| it.eviction.is_some());
+        self.plan_output(key, run_and_node, end, sandbox, is_evicted)
+    }
+
+    /// With `is_evicted`, the files go to the checkpoint for the job's next run.
+    pub(super) fn plan_output(
+        &self,
+        key: JobKey,
         (run, node): (&JobRun, u32),
         (exit, has_timed_out): (RunExit, bool),
         sandbox: Option<&SandboxSummary>,
+        is_evicted: bool,
     ) -> Option<Box<OutputTransfer>> {
         let (job, cluster) = (self.jobs.get(&key)?, self.clusters.get(&key.cluster)?);
         let (mut spec, access) = (
@@ -108,7 +125,6 @@ impl QueueCore {
         }
         spec.output.take_if(|_| run.direct.output);
         spec.error.take_if(|_| run.direct.error);
-        let is_evicted = job.running().is_some_and(|it| it.eviction.is_some());
         if is_evicted && !spec.output_on_evict() && !self.saves_on_eviction(key) {
             return None;
         }

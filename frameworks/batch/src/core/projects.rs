@@ -76,6 +76,16 @@ impl QueueCore {
         ))
     }
 
+    /// The path at which the archive of an unfinished job's project is unpacked.
+    pub(crate) fn results_destination(&self, key: JobKey) -> Option<String> {
+        let cluster = self
+            .clusters
+            .get(&key.cluster)
+            .filter(|_| self.has_project_results(key))?;
+        let spec = self.jobs.get(&key)?.spec_of_run(key, cluster);
+        results_file(key, cluster, spec.initial_dir(), None).map(|it| it.to)
+    }
+
     /// The owner and the id of each snapshot that an unfinished job or a schedule needs.
     pub(crate) fn snapshots_in_use(&self) -> BTreeSet<(String, Digest)> {
         let clusters = self.clusters.values().map(|it| (&*it.owner, &it.template));

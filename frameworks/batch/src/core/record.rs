@@ -11,6 +11,7 @@ use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 
 use super::QueueCore;
 use super::accounts::StoredAccount;
+use super::actions::HELD_BY_USER;
 use super::eviction::Eviction;
 use super::factory::StoredFactory;
 use super::job::{
@@ -167,6 +168,9 @@ pub struct StoredJob {
     /// The program and files in `edits` at the latest launch, if they have been edited since.
     #[prost(message, optional, boxed, tag = "18")]
     pub launched_with: Option<Box<JobSpec>>,
+    /// It leaves the queue after its eviction. It has a `hold_code` too, so that release 0.3.0 holds it.
+    #[prost(bool, tag = "19")]
+    pub is_removed: bool,
 }
 
 /// A run that has ended and whose last update is acknowledged.
@@ -402,7 +406,8 @@ impl From<&BatchJob> for StoredJob {
             BatchJobState::Running(_) => 2,
             BatchJobState::Held { .. } => 5,
         };
-        let (hold_code, hold_subcode) = job.hold().unwrap_or_default();
+        let removal = job.is_removed.then_some((HELD_BY_USER, 0));
+        let (hold_code, hold_subcode) = removal.or_else(|| job.stored_hold()).unwrap_or_default();
         let run = match &job.state {
             BatchJobState::Running(running) => Some(&running.run),
             BatchJobState::Idle | BatchJobState::Held { .. } => job.last_run.as_deref(),
@@ -439,6 +444,7 @@ impl From<&BatchJob> for StoredJob {
             run: run.map(Into::into),
             edits: job.edits.as_deref().cloned(),
             launched_with: job.launched_with.clone(),
+            is_removed: job.is_removed,
         }
     }
 }
@@ -685,6 +691,7 @@ pub(super) fn restore_job_state(job: &mut BatchJob, stored: &StoredJob) {
     job.reason = stored.reason.as_deref().map(Arc::from);
     job.edits = stored.edits.clone().map(Box::new);
     job.launched_with.clone_from(&stored.launched_with);
+    job.is_removed = stored.is_removed;
     let run = stored.run.as_ref().and_then(StoredRun::restore);
     job.state = match (stored.status, run) {
         (2, Some(run)) => BatchJobState::Running(Box::new(ActiveRun {
@@ -705,7 +712,8 @@ pub(super) fn restore_job_state(job: &mut BatchJob, stored: &StoredJob) {
                 acknowledgement: None,
             }),
             eviction: stored.evicting.then(|| Eviction {
-                hold: (stored.hold_code > 0).then_some((stored.hold_code, stored.hold_subcode)),
+                hold: (stored.hold_code > 0 && !stored.is_removed)
+                    .then_some((stored.hold_code, stored.hold_subcode)),
             }),
             ..ActiveRun::new(run)
         })),

@@ -164,7 +164,9 @@ impl QueueCore {
 
     fn on_reachability_changed(&mut self, id: u32) {
         for key in Vec::from_iter(self.jobs_of(id).filter(|key| self.is_undelivered(*key))) {
-            self.deliver(key);
+            if !self.retry_transfer(key) {
+                self.deliver(key);
+            }
         }
         self.update_parking(id);
     }
@@ -281,7 +283,7 @@ impl QueueCore {
 
     /// Starts the delivery of a job's kept output, unless its machine is disconnected. The edge
     /// ignores a delivery that is in progress already.
-    fn deliver(&mut self, key: JobKey) {
+    pub(super) fn deliver(&mut self, key: JobKey) {
         let running = self.jobs.get(&key).and_then(BatchJob::running);
         if let Some((running, access)) = running.zip(self.access(key))
             && !self.is_disconnected(key.cluster)
@@ -305,6 +307,7 @@ impl QueueCore {
 
     /// Deletes the kept output of a run that no longer belongs to its job.
     pub(super) fn discard_kept(&mut self, key: JobKey, running: &ActiveRun) {
+        self.forget_results(key);
         if running.kept != KeptOutput::Nothing {
             let task = &running.run.task;
             self.remote.kept.remove(task);

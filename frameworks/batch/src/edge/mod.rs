@@ -52,6 +52,7 @@ mod submit_machines;
 mod summaries;
 mod time_limits;
 pub(crate) mod transfer;
+mod unfinished_output;
 mod usage;
 pub(crate) mod waiters;
 pub(crate) mod why;

@@ -173,22 +173,31 @@ impl QueueServer {
         let caller = self.authenticate(&request).await?;
         caller.check_permission(Right::Run)?;
         let mut request = request.into_inner();
-        let ((left, notes), damaged) = match action {
-            JobAction::Remove | JobAction::RemoveAs(_) => {
+        let is_removal = matches!(action, JobAction::Remove | JobAction::RemoveAs(_));
+        let ((left, mut notes), damaged) = match is_removal {
+            true => {
                 let left = self.take_left_in_queue(&caller, &mut request);
                 (left.await?, self.damaged_spools().await?)
             }
-            _ => Default::default(),
+            false => Default::default(),
         };
         let selection = self.own_selection(&caller, request.selection).await?;
+        request.selection = selection.clone();
+        let discards = is_removal && request.discard_output() && selection != Default::default();
+        if is_removal && !discards {
+            notes.extend(self.removal_note(&selection).await?);
+        }
         let mut answer = self
             .change_jobs(QueueRequest::Act {
                 action,
                 selection,
-                reason: request.reason,
+                reason: request.reason.clone(),
             })
             .await?;
         self.dismiss(&left).await?;
+        if discards {
+            self.discard_removed(&caller, request).await?;
+        }
         if !damaged.is_empty() {
             self.sweep(damaged).await?;
         }
@@ -579,7 +588,16 @@ impl Batch for QueueServer {
         });
         let caller = self.authenticate(&request).await?;
         caller.check_permission(Right::Run)?;
-        let key = JobKey::from(&request.into_inner().job);
+        let key = JobKey::from(&request.get_ref().job);
+        if request
+            .metadata()
+            .contains_key(crate::internal::project::UNFINISHED_HEADER)
+        {
+            return self
+                .unfinished_output(&caller, key)
+                .await
+                .map(Response::new);
+        }
         self.output(&caller, key).await.map(Response::new)
     }
 

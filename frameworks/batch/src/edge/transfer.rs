@@ -177,7 +177,7 @@ impl OutputTransfers {
         for request in remote {
             // A delivery that is in progress finds its machine by itself.
             if matches!(request.route, OutputRoute::Deliver(_))
-                && self.in_flight.contains_key(&request.task)
+                && (self.in_flight.get(&request.task)).is_some_and(|it| !it.is_finished())
             {
                 continue;
             }

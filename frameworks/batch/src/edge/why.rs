@@ -37,6 +37,9 @@ pub(crate) struct JobDiagnosis {
     ended: bool,
     /// Its run is being evicted.
     is_evicted: bool,
+    is_removed: bool,
+    /// It is held only because its results cannot be transferred.
+    has_stalled: bool,
     /// The number of nodes, if it is a parallel job.
     nodes: u64,
     /// Set if its nodes are sized when it starts.
@@ -89,6 +92,8 @@ impl JobDiagnosis {
             exhausted_limit: core.exhausted_limit(key),
             ahead: core.ahead_of(key),
             connected: core.connected(),
+            is_removed: job.is_removed,
+            has_stalled: job.stall.is_some(),
             is_evicted: job.running().is_some_and(|run| run.eviction.is_some()),
             ended: matches!(&job.state, BatchJobState::Running(running) if running.ending.is_some()),
         })
@@ -116,9 +121,11 @@ impl JobDiagnosis {
                 if job.reason().contains(NOT_UPLOADED) {
                     lines.push("first upload that input to its spool, with SpoolFiles".to_owned());
                 }
-                lines.push(format!(
-                    "`allot job release {cluster}.{proc}` lets it run again"
-                ));
+                if !self.has_stalled {
+                    lines.push(format!(
+                        "`allot job release {cluster}.{proc}` lets it run again"
+                    ));
+                }
                 return lines;
             }
             "running" => {
@@ -130,7 +137,11 @@ impl JobDiagnosis {
                 match &job.reason {
                     Some(reason) if self.is_evicted => lines.extend([
                         format!("its run {location} is being stopped: {reason}"),
-                        "it becomes idle when that run has exited".to_owned(),
+                        match self.is_removed {
+                            true => "it leaves the queue when that run's files have come back",
+                            false => "it becomes idle when that run has exited",
+                        }
+                        .to_owned(),
                     ]),
                     // A running job has a reason only before it has started.
                     Some(reason) => lines.extend([

@@ -45,10 +45,12 @@ impl StoredFunction {
         matches!(self.definition.code, Code::Image { .. })
     }
 
-    /// Whether it is another user's executor. A call would run code as that user, and a change could
-    /// make that user unpickle anything.
+    /// Whether it is another user's map or executor. A call would run code as that user, and a change
+    /// could make that user receive anything.
     pub(crate) fn is_closed_to(&self, caller: &Caller) -> bool {
-        self.definition.is_executor() && self.owner.as_deref() != caller.name()
+        let may_operate = caller.can(Right::Operate, Object::Role(self.role()));
+        self.owner.as_deref() != caller.name()
+            && (self.definition.is_executor() || self.definition.is_private() && !may_operate)
     }
 
     /// Whether the caller may see its variables and its errors.

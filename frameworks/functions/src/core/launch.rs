@@ -10,6 +10,7 @@ use allotment_framework_sdk::proto::usage::OWNER_LABEL;
 use allotment_framework_sdk::scheduling::{OpenOffer, TaskBuilder};
 use allotment_framework_sdk::{Command, Offer, ResourceName, Resources, TaskId, Uri};
 use allotment_projects::cache::{CACHE_VARIABLE, DYNAMIC_ACCOUNT_VARIABLE};
+use allotment_security::internal::{PRIVATE_SUFFIX, WORKER_PREFIX};
 use ring::hmac;
 
 use super::function::{FunctionState, StoredFunction};
@@ -283,10 +284,10 @@ impl FunctionState {
             .map(|(name, value)| (name.to_owned(), value))
             .collect();
         if definition.is_executor() {
-            env.extend(
-                [CACHE_VARIABLE, DYNAMIC_ACCOUNT_VARIABLE]
-                    .map(|it| (it.to_owned(), "1".to_owned())),
-            );
+            env.insert(CACHE_VARIABLE.to_owned(), "1".to_owned());
+        }
+        if definition.is_private() {
+            env.insert(DYNAMIC_ACCOUNT_VARIABLE.to_owned(), "1".to_owned());
         }
         env.extend(definition.environment.clone());
         env.insert(
@@ -314,9 +315,14 @@ impl FunctionState {
         };
         let command = self.confined(command, offer);
         let id = TaskId::parse(&format!(
-            "function.{}.{:012x}",
+            "{WORKER_PREFIX}{}.{:012x}{}",
             self.name(),
-            shared.random.u64(..1 << 48)
+            shared.random.u64(..1 << 48),
+            if self.definition().is_private() {
+                PRIVATE_SUFFIX
+            } else {
+                ""
+            }
         ))
         .ok()?;
         let timeout = Duration::from_secs(self.timeout_secs().into());

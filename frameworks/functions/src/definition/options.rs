@@ -89,6 +89,11 @@ impl Definition {
         self.runtime == PYTHON_RUNTIME
     }
 
+    /// Whether it belongs to its user and not to the team, as those of maps and executors do.
+    pub(crate) fn is_private(&self) -> bool {
+        self.temporary || self.is_executor()
+    }
+
     pub(crate) fn has_python_environment(&self) -> bool {
         self.environment.contains_key(ENVIRONMENT_VARIABLE)
     }

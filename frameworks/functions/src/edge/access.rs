@@ -1,6 +1,7 @@
 //! The operations common to all APIs: finding a function, storing code, and defining a function.
 //!
 //! `view` in a function's role shows it without its environment. Everything else needs `run` there.
+//! The function of a map or an executor belongs to its user.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use crate::internal::definition::{
 };
 use crate::link::CallOutcome;
 use crate::trigger::Trigger;
+use crate::worker::MAP_DIRECTORY;
 
 /// An authenticated request on the leader.
 pub(super) struct FunctionsApiCall {
@@ -94,7 +96,7 @@ impl FunctionsApiCall {
             return Ok(());
         }
         let reason = format!(
-            "function {} is another user's Python executor; you can only view or delete it",
+            "function {} is another user's map or Python executor; you can only view it, and an operator can delete it",
             function.name
         );
         Err(Failure::new(StatusCode::FORBIDDEN, reason))
@@ -119,10 +121,11 @@ impl FunctionsApiCall {
         name: &str,
         action: FunctionAction,
     ) -> Result<CallOutcome, Failure> {
-        let function = match action {
-            FunctionAction::Remove => self.find_in_role(name, Right::Run).await?,
-            _ => self.find(name, Right::Run).await?,
-        };
+        let function = self.find_in_role(name, Right::Run).await?;
+        let may_operate = self.may(Right::Operate, function.role()).is_ok();
+        if !(matches!(action, FunctionAction::Remove) && may_operate) {
+            self.check_owner(&function)?;
+        }
         self.leader
             .handle
             .ask(FunctionsRequest::On(function, action))
@@ -247,7 +250,15 @@ impl FunctionsApiCall {
                     ))
                 })?;
         }
-        let team = teams::account(if role == "*" { "functions" } else { &role });
+        // With the team's account, a teammate's task could change the files of a map's workers.
+        let has_own_files =
+            definition.is_private() && !definition.environment.contains_key(MAP_DIRECTORY);
+        let own = self
+            .caller
+            .name()
+            .filter(|it| has_own_files && self.caller.may_run_as(it).is_ok());
+        let team = || teams::account(if role == "*" { "functions" } else { &role });
+        let account = own.map_or_else(team, str::to_owned);
         // An operator who changes a team's function must not lend its code the framework's user.
         let is_trusted = self.caller.may_run_as(&config.launch.user).is_ok()
             && previous.as_ref().is_none_or(|it| it.host_user.is_none());
@@ -274,7 +285,7 @@ impl FunctionsApiCall {
             revision: 0,
             definition,
             owner: self.caller.name().map(str::to_owned),
-            host_user: host_user.or_else(|| (!is_trusted).then_some(team)),
+            host_user: host_user.or_else(|| (!is_trusted).then_some(account)),
             modified_millis: 0,
             code_len,
         });

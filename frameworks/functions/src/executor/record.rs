@@ -27,6 +27,8 @@ pub(crate) const FILES_END: u8 = 13;
 pub(crate) const NEED: u8 = 14;
 pub(crate) const EXITING: u8 = 15;
 pub(crate) const DONE: u8 = 16;
+pub(crate) const SUBMITTED: u8 = 18;
+pub(crate) const NEED_FILES: u8 = 19;
 
 const HEADER_LEN: usize = 5;
 const READ_LEN: usize = 64 * 1024;

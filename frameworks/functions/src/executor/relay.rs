@@ -5,9 +5,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use allotment_framework_sdk::security::Credentials;
 use bytes::{Buf as _, Bytes, BytesMut};
+use prost::Message as _;
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixStream;
@@ -16,6 +18,7 @@ use tokio::sync::mpsc;
 
 use super::REPLY_ID;
 use super::record::{self, RecordReader};
+use super::sync::{FilesRequest, SharedFiles};
 use crate::internal::result_files::ResultFiles;
 use crate::link::{
     BATCH_LEN, CallItem, CallOutcome, FunctionLink, LinkError, LinkFrame, SILENCE_MAX,
@@ -65,6 +68,12 @@ pub struct ReturnedFiles {
     pub(crate) files: ResultFiles,
     incomplete: BTreeMap<u64, anyhow::Result<ResultBody>>,
     spool: Spool,
+    /// `None` without a project.
+    pub(crate) shared: Option<Arc<Mutex<SharedFiles>>>,
+}
+
+fn lock(shared: &Mutex<SharedFiles>) -> MutexGuard<'_, SharedFiles> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl ExecutorRelay {
@@ -113,6 +122,18 @@ impl ExecutorRelay {
         let FunctionLink { sender, mut frames } = link.0;
         record::put(&mut self.unwritten, record::CONNECTED, greeting.as_bytes());
         self.n_unconfirmed += 1;
+        let (shared, (replies, mut unsent)) = (files.shared.clone(), mpsc::unbounded_channel());
+        // A worker has one request at a time. Receiving must not wait for room in the link.
+        let send_replies = async {
+            while let Some(reply) = unsent.recv().await {
+                let frame = LinkFrame {
+                    items: vec![reply],
+                    ..LinkFrame::default()
+                };
+                let _ended = sender.send(frame.to_bytes()).await;
+            }
+            Ok(RelayEnd::LinkBroken)
+        };
         let receive = async {
             loop {
                 self.writer.write_all_buf(&mut self.unwritten).await?;
@@ -130,14 +151,15 @@ impl ExecutorRelay {
                     );
                 }
                 for outcome in frame.outcomes {
-                    files.on_outcome(outcome, &mut self.unwritten);
+                    files.on_outcome(outcome, &mut self.unwritten, &replies);
                 }
             }
         };
         let ended = tokio::select! {
             biased;
             ended = receive => ended,
-            ended = send(&mut self.reader, &mut self.n_unconfirmed, sender) => ended,
+            ended = send(&mut self.reader, &mut self.n_unconfirmed, &sender, shared.as_deref()) => ended,
+            ended = send_replies => ended,
         };
         ended.unwrap_or_else(RelayEnd::from)
     }
@@ -155,7 +177,8 @@ fn put_status(out: &mut BytesMut, workers: u64, problem: Option<&str>) {
 async fn send(
     reader: &mut RecordReader<OwnedReadHalf>,
     n_unconfirmed: &mut u64,
-    sender: mpsc::Sender<Bytes>,
+    sender: &mpsc::Sender<Bytes>,
+    shared: Option<&Mutex<SharedFiles>>,
 ) -> io::Result<RelayEnd> {
     let mut frame = LinkFrame::default();
     loop {
@@ -163,7 +186,13 @@ async fn send(
         while let Some((kind, mut payload)) = next {
             let number = payload.try_get_u64()?;
             len += payload.len();
+            if let Some(shared) = shared.filter(|_| kind == record::CALL) {
+                payload = lock(shared).with_generation(number, payload);
+            }
             match kind {
+                record::SUBMITTED => shared
+                    .into_iter()
+                    .for_each(|it| lock(it).on_submitted(number)),
                 record::CONNECTED => *n_unconfirmed = n_unconfirmed.saturating_sub(1),
                 _ if *n_unconfirmed > 0 => {}
                 record::BACKLOG => frame.returned = number,
@@ -189,11 +218,17 @@ impl ReturnedFiles {
             files: ResultFiles::new(directory, started_ns, true),
             incomplete: BTreeMap::new(),
             spool: Spool::default(),
+            shared: None,
         }
     }
 
     /// Takes the files out of a part of a result, and adds the rest to `out`.
-    fn on_outcome(&mut self, mut outcome: CallOutcome, out: &mut BytesMut) {
+    fn on_outcome(
+        &mut self,
+        mut outcome: CallOutcome,
+        out: &mut BytesMut,
+        replies: &mpsc::UnboundedSender<CallItem>,
+    ) {
         let head = [outcome.index, outcome.offset].map(u64::to_be_bytes);
         record::put(out, record::OUTCOME, head.as_flattened());
         if outcome.offset == 0 || outcome.is_error {
@@ -205,6 +240,16 @@ impl ReturnedFiles {
         while let Some((kind, mut data)) = record::take(&mut outcome.payload) {
             match kind {
                 record::FILE => self.add(outcome.index, &data),
+                record::NEED_FILES => {
+                    let request = FilesRequest::decode(data).unwrap_or_default();
+                    let _ended = replies.send(CallItem {
+                        index: outcome.index,
+                        payload: self.reply(&request, out),
+                        request_id: REPLY_ID.to_owned(),
+                        may_stream: true,
+                        ..CallItem::default()
+                    });
+                }
                 record::FILES_END => {
                     let worker = data.try_get_u64().unwrap_or_default();
                     if let Err(error) = self.deliver(outcome.index, worker, out) {
@@ -239,6 +284,23 @@ impl ReturnedFiles {
         for note in self.files.extract(body, (worker, true), true)?.1 {
             record::put(out, record::NOTE, note.to_string().as_bytes());
         }
+        if let Some(shared) = &self.shared {
+            let written = self.files.written.replace(Vec::new());
+            lock(shared)
+                .project
+                .on_delivered(written.unwrap_or_default());
+        }
         Ok(())
+    }
+
+    fn reply(&self, request: &FilesRequest, out: &mut BytesMut) -> Bytes {
+        let Some(mut shared) = self.shared.as_deref().map(lock) else {
+            return Bytes::copy_from_slice(&request.id.to_be_bytes());
+        };
+        let reply = shared.reply(request);
+        for note in shared.project.take_notes() {
+            record::put(out, record::NOTE, note.as_bytes());
+        }
+        reply
     }
 }

@@ -140,6 +140,11 @@ impl JobRunner {
         let finish = async {
             let exit = self.wait(group, stream).await?;
             if self.shared.is_none() && !is_killed(&exit) {
+                for remark in self.workspace.take_remarks() {
+                    stream
+                        .add(|it| it.file = Some(Workspace::remark(remark)))
+                        .await;
+                }
                 for file in self.workspace.changes(&spec.returned)? {
                     for record in file_records(self.workspace.open(file)?) {
                         let record = record?;

@@ -4,7 +4,7 @@
 //!
 //! - `calls`: the current batch. `supervisor`: timeouts, restarts and reports. `output`: the log.
 //! - `runtime`: Lambda's Runtime API and its client's process. `siblings`: calls to other functions.
-//! - `job`: the commands of a map. `workspace`: their directory, and `watch`: its changes.
+//! - `job`: the commands of a map. `workspace`: their directory.
 //!   `command`: those of earlier clients. `python`: the calls of an executor.
 //! - `client.py`, `client.js`: clients of that API, for agents without AWS's own.
 
@@ -16,7 +16,6 @@ mod python;
 mod runtime;
 mod siblings;
 mod supervisor;
-mod watch;
 mod workspace;
 
 use std::ffi::OsString;

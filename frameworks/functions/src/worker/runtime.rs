@@ -1,8 +1,10 @@
 //! Lambda's Runtime API on a loopback port, and the process that uses it.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io::{self, PipeWriter};
 use std::net::Ipv4Addr;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
@@ -55,6 +57,17 @@ impl RuntimeProcessGroup {
             child,
             id: Pid::from_raw(id),
         })
+    }
+
+    /// The inodes of the files that the first process has open for writing.
+    pub(super) fn written_inodes(&self) -> BTreeSet<u64> {
+        let descriptors = std::fs::read_dir(format!("/proc/{}/fd", self.id));
+        (descriptors.into_iter().flatten().flatten())
+            .filter(|link| link.metadata().is_ok_and(|it| it.mode() & 0o200 != 0))
+            .filter_map(|link| link.path().metadata().ok())
+            .filter(std::fs::Metadata::is_file)
+            .map(|it| it.ino())
+            .collect()
     }
 
     pub(super) fn kill(&self) {

@@ -3,23 +3,23 @@
 //! The directory is reused, because copying the code for each command would take too long. It is
 //! tracked like an agent's checkout, but only the paths that a command has touched are listed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::{self, Read, Write as _};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use allotment_projects::internal::{
-    FileVersion, ResultHeader, TrackedTree, WHOLE, contents_of, open_result,
+    DirectoryWatcher, FileVersion, ProjectPlace, ResultHeader, TrackedTree, WHOLE, contents_of,
+    open_result,
 };
 use allotment_projects::task::PROJECT_DIRECTORY;
 use bytes::Bytes;
 use nix::libc::{S_IFDIR, S_IFIFO, S_IFLNK, S_IFMT, S_IFREG};
 use walkdir::WalkDir;
 
-use super::watch::DirectoryWatcher;
 use crate::archive::enclosed;
 use crate::job::JobFile;
 
@@ -53,6 +53,9 @@ pub(super) struct Workspace {
     /// The directory of the project in which commands start. The archive's files go there.
     start: PathBuf,
     directory: PathBuf,
+    place: ProjectPlace,
+    /// The sandbox and `directory`, once commands can run.
+    opened: Option<(File, File)>,
     n_directories: u64,
     tree: TrackedTree,
     originals: BTreeMap<Vec<u8>, Original>,
@@ -70,18 +73,63 @@ impl Workspace {
             project: start
                 .as_ref()
                 .map(|_| source.with_file_name(PROJECT_DIRECTORY)),
+            place: ProjectPlace::read(&source.with_file_name("")),
             source,
             start: start.as_deref().and_then(enclosed).unwrap_or_default(),
             ..Self::default()
         }
     }
 
-    /// For the calls of an executor, which keep their files in `directory` from one to the next.
-    pub(super) fn in_place(directory: PathBuf) -> Self {
+    /// For the calls of an executor, which keep their files in the project from one to the next.
+    pub(super) fn in_place(source: PathBuf) -> Self {
         Self {
-            directory,
-            ..Self::default()
+            directory: source.with_file_name(PROJECT_DIRECTORY),
+            ..Self::new(source, None)
         }
+    }
+
+    /// The path at which commands have the directory.
+    pub(super) fn top(&self) -> &Path {
+        self.place.mounted_at.as_ref().unwrap_or(&self.directory)
+    }
+
+    fn begin(&mut self) -> io::Result<()> {
+        let sandbox = File::open(self.source.with_file_name(""))?;
+        let root = File::open(&self.directory)?;
+        self.place.begin(&sandbox, &root);
+        self.opened = Some((sandbox, root));
+        Ok(())
+    }
+
+    /// What the user must be told about the commands since the last time.
+    pub(super) fn take_remarks(&mut self) -> Vec<String> {
+        let opened = self.opened.as_ref();
+        opened.map_or_else(Vec::new, |(sandbox, root)| {
+            self.place.take_remarks(sandbox, root)
+        })
+    }
+
+    /// An empty file without a name, on the sandbox's disk.
+    pub(super) fn scratch_file(&self) -> io::Result<File> {
+        tempfile::tempfile_in(self.source.with_file_name(""))
+    }
+
+    /// The version of a path that the next command gets.
+    pub(super) fn version(&self, path: &[u8]) -> Option<&FileVersion> {
+        self.tree.version(path)
+    }
+
+    /// Takes a version of the caller's. Its mode is 0 if the caller has deleted the path. `open`
+    /// has the inodes that Python has open for writing.
+    pub(super) fn receive(
+        &mut self,
+        open: &BTreeSet<u64>,
+        path: &[u8],
+        version: FileVersion,
+        data: &mut dyn Read,
+    ) -> io::Result<()> {
+        let root = File::open(&self.directory)?;
+        (self.tree).repeat_while_open((&root, open), path, version, data)
     }
 
     /// What has changed since the last time. The first time, that is everything.
@@ -90,6 +138,7 @@ impl Workspace {
         let changes = self.changes(&[])?;
         if is_first {
             self.watcher = DirectoryWatcher::new();
+            self.begin()?;
         }
         if !changes.is_empty() {
             let root = File::open(&self.directory)?;
@@ -105,7 +154,7 @@ impl Workspace {
         for scope in self.touched.as_deref().unwrap_or(&whole) {
             let top = (bytes(scope) == WHOLE).then_some(WHOLE);
             for path in top.into_iter().chain(self.tree.directories(bytes(scope))) {
-                (self.watcher).take_if(|it| !it.add(&self.directory, as_path(path)));
+                (self.watcher).take_if(|it| it.add(&self.directory, as_path(path)).is_none());
             }
         }
     }
@@ -135,13 +184,11 @@ impl Workspace {
         Ok(())
     }
 
-    /// The new directory has another name, because a command may have made the old one read-only.
-    fn rebuild(&mut self) -> io::Result<()> {
-        let _left_to_the_agent = fs::remove_dir_all(&self.directory);
-        self.n_directories += 1;
-        self.directory = (self.source).with_file_name(format!("work-{}", self.n_directories));
-        fs::create_dir(&self.directory)?;
-        (self.tree, self.touched) = Default::default();
+    /// Finds the originals. Commands run in the project itself, which the agent may have mounted at
+    /// the user's path, so its files are copied aside.
+    fn find_originals(&mut self) -> io::Result<()> {
+        let copies = self.source.with_file_name("work-originals");
+        fs::create_dir_all(&copies)?;
         let project = self.project.iter().map(|it| (it, Path::new("")));
         for (source, prefix) in project.chain([(&self.source, &*self.start)]) {
             for entry in source
@@ -156,21 +203,49 @@ impl Workspace {
                     .strip_prefix(source)
                     .map_err(io::Error::other)?;
                 let path = PathBuf::from_iter(prefix.iter().chain(name));
-                let is_directory = |it: &FileVersion| it.mode & S_IFMT == S_IFDIR;
+                let is_directory = |it: &Original| it.version.mode & S_IFMT == S_IFDIR;
                 let has_parent = path.parent().map(bytes).is_some_and(|it| {
-                    it == WHOLE || self.tree.version(it).is_some_and(is_directory)
+                    it == WHOLE || self.originals.get(it).is_some_and(is_directory)
                 });
-                if has_parent && self.tree.version(bytes(&path)).is_none() {
-                    let original = Original::at(entry.into_path())?;
-                    (self.tree).expect(bytes(&path), Some(original.version.clone()));
+                if has_parent && !self.originals.contains_key(bytes(&path)) {
+                    let is_copied = entry.file_type().is_file() && *source != self.source;
+                    let mut original = Original::at(entry.into_path())?;
+                    if is_copied {
+                        let copy = copies.join(self.originals.len().to_string());
+                        let _from_an_earlier_runtime = fs::remove_file(&copy);
+                        fs::copy(&original.path, &copy)?;
+                        original.path = copy;
+                    }
                     self.originals.insert(bytes(&path).to_owned(), original);
                 }
             }
         }
+        Ok(())
+    }
+
+    /// A later directory has another name, because a command may have made the old one read-only.
+    fn rebuild(&mut self) -> io::Result<()> {
+        let _left_to_the_agent = fs::remove_dir_all(&self.directory);
+        if self.n_directories == 0 {
+            self.find_originals()?;
+        }
+        self.n_directories += 1;
+        if let Some(project) = self.project.take() {
+            self.directory = project;
+        } else {
+            self.directory = (self.source).with_file_name(format!("work-{}", self.n_directories));
+            self.place.mounted_at = None;
+            fs::create_dir(&self.directory)?;
+        }
+        (self.tree, self.touched) = Default::default();
+        for (path, original) in &self.originals {
+            self.tree.expect(path, Some(original.version.clone()));
+        }
+        self.tree.adopt(&File::open(&self.directory)?)?;
         self.watcher = (self.originals.len() >= WATCHED_ENTRIES_MIN)
             .then(DirectoryWatcher::new)
             .flatten();
-        self.reset()
+        self.reset().and_then(|()| self.begin())
     }
 
     /// A clean directory with these files.
@@ -185,7 +260,7 @@ impl Workspace {
             false => self.restore(),
         });
         self.tree.expire();
-        staged.map(|()| self.directory.iter().chain(&self.start).collect())
+        staged.map(|()| self.top().iter().chain(&self.start).collect())
     }
 
     fn stage(&mut self, file: &JobFile) -> io::Result<()> {
@@ -305,6 +380,17 @@ impl Workspace {
         Ok(files)
     }
 
+    /// A remark as the caller gets it.
+    pub(super) fn remark(text: String) -> JobFile {
+        let ResultHeader { path, skipped, .. } = ResultHeader::remark(text);
+        JobFile {
+            path,
+            mode: S_IFIFO,
+            skipped,
+            ..JobFile::default()
+        }
+    }
+
     /// A change as the caller gets it, and its data if it is a file that comes back.
     pub(super) fn open(
         &self,
@@ -403,6 +489,9 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, n.to_string()).unwrap();
         }
+        let mut copy = std::process::Command::new("cp");
+        copy.args(["-a", PROJECT_DIRECTORY, "before"]);
+        assert!(copy.current_dir(&sandbox).status().unwrap().success());
         let mut workspace = Workspace::new(source, Some(PathBuf::new()));
         let mut rng = fastrand::Rng::with_seed(1);
         let steps = [
@@ -423,7 +512,7 @@ mod tests {
                     .output()
                     .unwrap()
             };
-            let compared = run("diff -r . ../project");
+            let compared = run("diff -r . ../before");
             assert!(compared.status.success(), "{compared:?}");
             let script = [(); 3].map(|()| {
                 let [a, b] = [(); 2].map(|()| {

@@ -49,6 +49,7 @@ impl SparkCore {
         scope: &SparkRequestScope,
         action: SparkAction,
     ) -> Result<SparkResponse, SparkResponse> {
+        self.check_owner(scope, &action)?;
         Ok(SparkResponse::ok(match action {
             SparkAction::CreatePod(pod) => return self.create_pod(scope, *pod),
             SparkAction::GetPod(name) => render::pod(self.pod(scope, &name)?),
@@ -87,6 +88,33 @@ impl SparkCore {
             }
             SparkAction::NoOp(answer) => answer,
         }))
+    }
+
+    /// Rejects a change to the pods of another user's application. [`Self::admit`] does that for new
+    /// objects.
+    fn check_owner(
+        &self,
+        scope: &SparkRequestScope,
+        action: &SparkAction,
+    ) -> Result<(), SparkResponse> {
+        let (pods, named) = match action {
+            SparkAction::LabelPod(name, _) | SparkAction::DeletePod(name) => {
+                (vec![self.pod(scope, name)?], None)
+            }
+            SparkAction::DeletePods(selector) => (self.selected(scope, selector), selector.app()),
+            _ => return Ok(()),
+        };
+        let is_foreign = |id: &&str| {
+            let owner = self.apps.get(*id).and_then(|app| app.owner.as_ref());
+            owner
+                .zip(scope.caller.as_ref())
+                .is_some_and(|(owner, caller)| owner != caller)
+        };
+        let mut apps = pods.iter().map(|pod| pod.app.as_str()).chain(named);
+        apps.find(is_foreign).map_or(Ok(()), |id| {
+            let reason = format!("application {id} belongs to another user; ask its owner, or an operator to run `allot spark rm`");
+            Err(SparkResponse::error(403, reason))
+        })
     }
 
     fn pod(&self, scope: &SparkRequestScope, name: &str) -> Result<&SparkPod, SparkResponse> {

@@ -53,6 +53,7 @@ type SparkTestEventHandler = Box<dyn FnMut(Timestamp, Event) -> Vec<Call>>;
 struct SparkScenario {
     process: Rc<RefCell<SparkTestProcess>>,
     cluster: Harness<SparkTestEventHandler>,
+    caller: Option<String>,
 }
 
 fn executor(app: &str, number: u32, cpus: &str) -> Value {
@@ -79,7 +80,11 @@ impl SparkScenario {
         }));
         cluster.agent("one", "cpus:4; mem:16384; ports:[31000-31009]");
         cluster.subscribed();
-        Self { process, cluster }
+        Self {
+            process,
+            cluster,
+            caller: None,
+        }
     }
 
     /// With the watched application `a` and the task of its running executor.
@@ -118,7 +123,8 @@ impl SparkScenario {
             body.to_string().as_bytes(),
             &Role::star(),
         ) {
-            Ok((scope, action)) => {
+            Ok((mut scope, action)) => {
+                scope.caller.clone_from(&self.caller);
                 self.step(SparkInput::Request(1, SparkRequest::Spark(scope, action)))
             }
             Err(refused) => return refused,
@@ -268,6 +274,28 @@ fn an_executor_leaves_ahead_of_maintenance_and_its_pod_stays_until_it_has() {
     assert_eq!(scenario.take_watch_events(), ["MODIFIED Running"]);
     scenario.cluster.killed(&task);
     assert_eq!(scenario.take_watch_events(), ["DELETED Running"]);
+}
+
+#[test]
+fn only_its_owner_changes_the_pods_of_an_application() {
+    let mut scenario = SparkScenario::new();
+    scenario.caller = Some("user1".to_owned());
+    scenario.request_executors("a", 0..1, "1");
+    for (user, status) in [("user2", 403), ("user1", 200)] {
+        scenario.caller = Some(user.to_owned());
+        for (method, what) in [
+            ("PATCH", "pods/a-0"),
+            ("DELETE", "pods/a-0"),
+            ("DELETE", "pods?labelSelector=spark-app-selector=a"),
+        ] {
+            let patch = json!({"metadata": {"labels": {"a": "b"}}});
+            assert_eq!(
+                scenario.request(method, what, &patch).status,
+                status,
+                "{user}: {method} {what}"
+            );
+        }
+    }
 }
 
 #[test]

@@ -110,7 +110,12 @@ async fn remove(
     if found.status != 200 {
         return Err(found);
     }
-    visitor.may(Right::Run, role_of(&found.body))?;
+    let owner = found.body["owner"].as_str();
+    let right = match owner.is_some() && owner != visitor.caller.name() {
+        true => Right::Operate,
+        false => Right::Run,
+    };
+    visitor.may(right, role_of(&found.body))?;
     Ok(leader.handle.ask(SparkRequest::Remove(id)).await?)
 }
 

@@ -299,15 +299,13 @@ impl AccessService {
             .map(|task_view| (task_view.role, task_view.owner))
             .unzip();
         let sole_role = |roles: &Vec<String>| (roles.len() == 1).then(|| roles[0].clone());
+        let principal = framework_view.as_ref().and_then(|it| it.principal.clone());
         let ownership = TaskOwnership {
             role: role.or_else(|| sole_role(&framework_view.as_ref()?.roles)),
             app: named.and_then(allotment_security::teams::app_of_task),
-            owner: owner.flatten(),
+            owner: (self.core).user_of_task(task.unwrap_or_default(), owner, principal.as_deref()),
         };
-        Ok((
-            ownership,
-            framework_view.and_then(|framework| framework.principal),
-        ))
+        Ok((ownership, principal))
     }
 
     /// The agent or framework that sent a request, if it has a certificate.

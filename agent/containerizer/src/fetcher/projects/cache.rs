@@ -18,9 +18,11 @@ use tokio::time::Instant;
 
 /// The manifests that stay in memory for each owner.
 const MANIFESTS_MAX: usize = 8;
-/// A checkout is listed again before its next task if it was idle for longer. The jobs of an array
-/// follow each other sooner, and a listing is most of what a project costs them.
+/// A checkout is read again before its next task if it was idle for longer. The jobs of an array
+/// follow each other sooner, and reading it would be most of what a project costs them.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(1);
+/// Checkouts that are in constant use are read again for at most this part of the time, in total.
+const CHECK_SHARE: u32 = 40;
 /// An estimate of the disk that a file takes beyond its data.
 const FILE_OVERHEAD: u64 = 4096;
 /// Each owner and checkout counts as at least this, which bounds their number.
@@ -84,6 +86,13 @@ struct CacheIndex {
     /// Each has the time of its last use.
     owners: BTreeMap<CacheKey, (u64, Arc<OwnerCache>)>,
     idle: BTreeMap<u64, IdleCheckout>,
+    /// Until then, only a checkout that was idle for long is read again.
+    next_check: Option<Instant>,
+}
+
+/// An estimate of the time that it takes to read and hash a checkout.
+fn check_time(manifest: &Manifest) -> Duration {
+    Duration::from_micros(100 + 20 * manifest.n_files() as u64 + manifest.total_len() / 500)
 }
 
 impl CacheIndex {
@@ -161,14 +170,15 @@ impl ProjectCache {
         Ok(owner)
     }
 
-    /// Moves the idle checkout that is closest to `manifest` to `path`. Blocks.
+    /// Moves the idle checkout that is closest to `manifest` to `path`, and says whether its contents
+    /// must be checked. Blocks.
     pub(super) fn take(
         &self,
         key: &CacheKey,
         manifest: &Manifest,
         path: &Path,
-    ) -> Option<Checkout> {
-        let (number, mut idle) = {
+    ) -> Option<(Checkout, bool)> {
+        let (number, idle) = {
             let mut index = self.index();
             let own = index.idle.iter().rev().filter(|(_, it)| it.key == *key);
             // The versions of one project have manifests of nearly the same length. Another
@@ -186,12 +196,16 @@ impl ProjectCache {
                 .min_by_key(|(differs, distance, _)| (*differs, *distance))?;
             (distance <= len / 2).then(|| index.idle.remove_entry(&number))??
         };
-        if idle.since.elapsed() > LISTING_AGE_MAX {
-            idle.checkout.expire();
+        let (now, mut index) = (Instant::now(), self.index());
+        let needs_check =
+            now - idle.since > LISTING_AGE_MAX || index.next_check.is_none_or(|it| it <= now);
+        if needs_check {
+            index.next_check = Some(now + check_time(manifest) * CHECK_SHARE);
         }
+        drop(index);
         let source = self.root.join(number.to_string());
         let moved = fs::rename(&source, path).inspect_err(|_| drop(remove_all(&source)));
-        moved.ok().map(|()| idle.checkout)
+        moved.ok().map(|()| (idle.checkout, needs_check))
     }
 
     /// Moves the checkout at `path` into the cache. Blocks.
@@ -219,7 +233,11 @@ impl ProjectCache {
 
     /// Deletes entries until the rest fits. Blocks.
     pub(super) fn trim(&self) {
-        for directory in std::iter::from_fn(|| self.index().evict(&self.root, self.size_max)) {
+        self.trim_to(self.size_max);
+    }
+
+    pub(super) fn trim_to(&self, size_max: u64) {
+        for directory in std::iter::from_fn(|| self.index().evict(&self.root, size_max)) {
             if let Err(error) = remove_all(&directory) {
                 tracing::warn!(%error, path = %directory.display(), "cannot evict a project");
             }

@@ -1,27 +1,33 @@
 //! Gives tasks their projects, and collects their results.
 //!
 //! A checkout moves into a sandbox with one rename, and back into the [`cache`] when the task has
-//! ended. [`download`] fetches what the cache lacks.
+//! ended. [`download`] fetches what the cache lacks, and [`placement`] decides where the task has it.
 
 mod cache;
 mod download;
+mod placement;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, BufReader, Read as _, Write as _};
+use std::io::{self, BufReader, BufWriter, Read as _, Write};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use allotment_images::remove::remove_all;
 use allotment_projects::checkout::Checkout;
-use allotment_projects::internal::{RESUMED_FILE, resume};
+use allotment_projects::internal::{
+    self as results, PLACE_FILE, ProjectPlace, RESUMED_FILE, origin_of, resume,
+};
 use allotment_projects::manifest::{MANIFEST_LEN_MAX, Manifest};
-use allotment_projects::task::{MANIFEST_FILE, PROJECT_DIRECTORY, ProjectGrant};
+use allotment_projects::task::{MANIFEST_FILE, PROJECT_DIRECTORY, ProjectGrant, RESULTS_FILE};
 use tokio::task::spawn_blocking;
 
 use self::cache::{CacheKey, OwnerCache, ProjectCache};
 pub(crate) use self::download::ProjectFetchError;
+use self::placement::SandboxPaths;
+pub(crate) use self::placement::{ProjectPlacement, TEMPORARY_DIRECTORY, TaskFileSystem, TaskRoot};
 use super::{FetchUser, Fetcher, as_user};
 
 /// One attempt may meet a checkout that cannot be reused, and the next a damaged chunk.
@@ -34,6 +40,7 @@ struct LentCheckout {
     user: Option<FetchUser>,
     checkout: Checkout,
     has_results: bool,
+    place: ProjectPlace,
 }
 
 /// The projects of one agent.
@@ -57,7 +64,8 @@ impl Fetcher {
         grant: &ProjectGrant,
         sandbox: &Path,
         user: Option<FetchUser>,
-    ) -> Result<(), ProjectFetchError> {
+        task: &TaskFileSystem,
+    ) -> Result<Option<ProjectPlacement>, ProjectFetchError> {
         let key = (
             user.as_ref().map(|(uid, gid, _)| (*uid, *gid)),
             grant.cache_key.clone(),
@@ -70,23 +78,26 @@ impl Fetcher {
                 user: user.clone(),
                 checkout: Checkout::new(manifest),
                 has_results: grant.has_results,
+                place: ProjectPlace::default(),
             };
             let (projects, source, path) = (
                 Arc::clone(&self.projects),
                 Arc::clone(&owner),
                 sandbox.to_owned(),
             );
+            let task = task.clone();
             let check_out = move || {
                 let done = projects.check_out(&mut lent, &source, &path, attempt == 1);
+                let done = done.and_then(|root| lent.place_in(&path, &root, &task));
                 if done.is_err() {
                     remove_all(&path.join(PROJECT_DIRECTORY))?;
                 }
-                done.map(|()| lent)
+                done.map(|placement| (lent, placement))
             };
             match spawn_blocking(check_out).await.map_err(io::Error::from)? {
-                Ok(lent) => {
+                Ok((lent, placement)) => {
                     self.projects.lent().insert(sandbox.to_owned(), lent);
-                    return Ok(());
+                    return Ok(placement);
                 }
                 Err(error) if attempt == ATTEMPTS => return Err(error.into()),
                 Err(error) => tracing::info!(%error, "cannot check out a project; trying again"),
@@ -116,19 +127,30 @@ impl Projects {
         owner: &OwnerCache,
         sandbox: &Path,
         may_reuse: bool,
-    ) -> io::Result<()> {
+    ) -> io::Result<File> {
         let (manifest, path) = (
             Arc::clone(lent.checkout.manifest()),
             sandbox.join(PROJECT_DIRECTORY),
         );
         let idle = may_reuse.then(|| self.cache.take(&lent.key, &manifest, &path));
+        let mut needs_check = false;
         match idle.flatten() {
-            Some(checkout) => lent.checkout = checkout,
+            Some(taken) => (lent.checkout, needs_check) = taken,
             None => fs::create_dir(&path)?,
         }
         let root = open_in(sandbox, PROJECT_DIRECTORY, libc::O_DIRECTORY)?;
         if let Some((uid, gid, _)) = lent.user {
             fchown(&root, Some(uid), Some(gid))?;
+        }
+        if needs_check
+            && let n_files @ 1.. = as_user(lent.user.as_ref(), || {
+                results::verify(&mut lent.checkout, &root)
+            })?
+        {
+            tracing::warn!(
+                n_files,
+                "the disk has damaged a cached project; writing those files again"
+            );
         }
         // Only root acts as another user, and only the agent may open its packs.
         let agent = lent.user.as_ref().map(|_| (0, 0, Vec::new()));
@@ -158,7 +180,7 @@ impl Projects {
             let _from_an_earlier_attempt = fs::remove_file(&path);
             File::create_new(path)?.write_all(manifest.encoded())?;
         }
-        Ok(())
+        Ok(root)
     }
 
     /// Whether a sandbox needs [`Self::collect`]. Blocks.
@@ -180,12 +202,21 @@ impl Projects {
             open_in(sandbox, PROJECT_DIRECTORY, libc::O_DIRECTORY)?,
             File::open(sandbox)?,
         );
-        let (key, user, mut checkout, has_results) = match lent {
-            Some(it) => (Some(it.key), it.user, it.checkout, it.has_results),
-            None => (None, owner_of(&directory)?, recover(sandbox)?, true),
+        let (key, user, mut checkout, has_results, mut place) = match lent {
+            Some(it) => (Some(it.key), it.user, it.checkout, it.has_results, it.place),
+            None => (
+                None,
+                owner_of(&directory)?,
+                recover(sandbox)?,
+                true,
+                ProjectPlace::default(),
+            ),
         };
         if has_results {
-            as_user(user.as_ref(), || checkout.write_results(&root, &directory))?;
+            as_user(user.as_ref(), || {
+                let remarks = place.take_remarks(&directory, &root);
+                results::write_results(&mut checkout, &root, &directory, remarks)
+            })?;
         }
         let _removed_by_the_task = fs::remove_file(sandbox.join(MANIFEST_FILE));
         let path = sandbox.join(PROJECT_DIRECTORY);
@@ -197,6 +228,85 @@ impl Projects {
         }
         self.cache.trim();
         Ok(())
+    }
+}
+
+impl Fetcher {
+    /// Deletes everything that no task uses and that can be fetched again. Blocks.
+    pub(crate) fn clear_caches(&self) {
+        self.projects.cache.trim_to(0);
+        self.cache.clear();
+    }
+}
+
+impl LentCheckout {
+    fn place_in(
+        &mut self,
+        path: &Path,
+        root: &File,
+        task: &TaskFileSystem,
+    ) -> io::Result<Option<ProjectPlacement>> {
+        let (sandbox, manifest) = (File::open(path)?, self.checkout.manifest());
+        // The user may have no permission for the directories above the sandbox.
+        let opened = PathBuf::from(format!("/proc/self/fd/{}", sandbox.as_raw_fd()));
+        let paths = SandboxPaths {
+            real: &path.canonicalize()?,
+            opened: &opened,
+        };
+        self.place = ProjectPlace::of(manifest);
+        as_user(self.user.as_ref(), || {
+            let placement =
+                placement::prepare(origin_of(manifest).as_ref(), task, paths, &mut self.place);
+            if self.has_results {
+                let _only_tidier = fs::create_dir(opened.join(TEMPORARY_DIRECTORY));
+                self.place.begin(&sandbox, root);
+            } else {
+                File::create_new(opened.join(PLACE_FILE))?.write_all(&self.place.encode())?;
+            }
+            Ok(placement)
+        })
+    }
+}
+
+/// Whether a sandbox has results that are not in its [`RESULTS_FILE`], because its task is running or
+/// the disk was full. Blocks.
+pub fn has_unpacked_results(sandbox: &Path) -> bool {
+    let has = |name| sandbox.join(name).symlink_metadata().is_ok();
+    !has(RESULTS_FILE) && has(MANIFEST_FILE)
+}
+
+/// Writes the archive of such results to `out`. Blocks.
+///
+/// # Errors
+/// The files cannot be read or shrink meanwhile, the task ends, or `out` fails.
+pub fn stream_results(sandbox: &Path, out: &mut dyn Write) -> io::Result<()> {
+    const BUFFER_LEN: usize = 256 << 10;
+    let root = open_in(sandbox, PROJECT_DIRECTORY, libc::O_DIRECTORY)?;
+    let (directory, mut checkout) = (File::open(sandbox)?, recover(sandbox)?);
+    let user = owner_of(&directory)?;
+    let mut out = BufWriter::with_capacity(BUFFER_LEN, WhileLent(directory, out));
+    as_user(user.as_ref(), || {
+        results::stream_results(&mut checkout, &root, &mut out)
+    })
+}
+
+/// Fails once a sandbox has lost its manifest, after which another task may get its checkout.
+struct WhileLent<'a>(File, &'a mut dyn Write);
+
+impl Write for WhileLent<'_> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        match rustix::fs::statat(
+            &self.0,
+            MANIFEST_FILE,
+            rustix::fs::AtFlags::SYMLINK_NOFOLLOW,
+        ) {
+            Ok(_) => self.1.write(data),
+            Err(_) => Err(io::Error::other("the task has ended meanwhile")),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.1.flush()
     }
 }
 

@@ -13,6 +13,7 @@ use allotment_functions::executor::relay::{ExecutorLink, ExecutorRelay, RelayEnd
 use allotment_functions::internal::definition::{Code, Definition, PYTHON_RUNTIME};
 use allotment_functions::internal::result_files;
 use allotment_functions::link::LinkError;
+use allotment_projects::internal::LiveProject;
 use allotment_security::Credentials;
 use anyhow::Context as _;
 use hyper::StatusCode;
@@ -295,6 +296,7 @@ pub(super) async fn run(
         "name": function.name,
         "root": root.to_string_lossy(),
         "has_omissions": function.project.as_ref().is_some_and(SentProject::has_omissions),
+        "follows_files": function.project.is_some(),
         "url": api.url,
         "memory_mib": function.definition.memory_mib,
     });
@@ -303,7 +305,8 @@ pub(super) async fn run(
         Some(function.create(api).await?),
     );
     if let Some(project) = &function.project {
-        (result_files::of_executor(&mut files).followed).clone_from(&project.followed);
+        let live = LiveProject::new(&project.snapshot, project.named.clone());
+        result_files::share_project(&mut files, live, project.followed.clone());
     }
     let serve = async {
         while let Some(link) = next.take() {

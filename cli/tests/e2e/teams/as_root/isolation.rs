@@ -284,13 +284,22 @@ fn jobs_and_runs_are_their_owners_and_count_for_the_team() {
         assert!(why.contains("code 3"), "{why}");
         assert_eq!(why.contains("private"), user == OWNER, "{why}");
     }
-    // Cluster-wide `run` reads logs, but a command in the job would have its owner's files.
     site.cluster.by_admin(&["user", "grant", OTHER, "run"]).ok();
+    rejected(
+        &site.by(OTHER, &["task", "logs", id]),
+        "belongs to another user",
+    );
+    // An operator reads logs, but a command in the job would have its owner's files.
+    site.cluster
+        .by_admin(&["user", "grant", OTHER, "operate"])
+        .ok();
     output(&site, OTHER, &task);
     rejected(&site.by(OTHER, &exec), "as:daemon");
-    site.cluster
-        .by_admin(&["user", "revoke", OTHER, "run"])
-        .ok();
+    for right in ["run", "operate"] {
+        site.cluster
+            .by_admin(&["user", "revoke", OTHER, right])
+            .ok();
+    }
 
     let file = site.home(OTHER).join("job.sub");
     for (group, reason) in [("alpha", "run:alpha"), ("none", "any of your teams")] {

@@ -380,3 +380,121 @@ fn every_row_holds_on_a_secured_cluster() {
     });
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
+
+/// The rows that need only `view` for their task.
+const VIEWS_TASK: [&str; 5] = [
+    "Operator/Why",
+    "/ui/api/task?",
+    "/ui/api/why",
+    "/ui/api/usage",
+    "/usage/",
+];
+
+#[test]
+#[ignore = "needs root and curl"]
+fn a_teammate_can_act_on_an_app_but_only_view_a_users_task() {
+    const TEAMMATE: &str = "bin";
+    let mut site = TeamsTestCluster::start();
+    let token = site
+        .cluster
+        .token(&["token", "add", "program", "functions"]);
+    site.cluster
+        .start_component("functions", &["--join", &token]);
+    site.add_member("alpha", TEAMMATE);
+    let operator = site
+        .cluster
+        .add_user("user3", &["operate:alpha", "as:daemon"]);
+    site.add_app(OWNER, json!({"id": "/alpha/widget", "cmd": "sleep 1000"}))
+        .ok();
+    site.by(
+        OWNER,
+        &["job", "run", "--cpus=0.1", "--", "/bin/sleep", "1000"],
+    )
+    .ok();
+    eventually("functions serves", || {
+        (site.by(OWNER, &["function", "list"]).code == 0).then_some(())
+    });
+    let clients = [
+        &["run", "--cpus=0.1", "--", "sleep", "1000"][..],
+        &["map", "--cpus=0.1", "--mem=64", "sleep", ":::", "1000"],
+    ]
+    .map(|words| {
+        site.command(OWNER, words)
+            .stdin(std::process::Stdio::null())
+            .spawn()
+            .unwrap()
+    });
+    let tasks = ["alpha_widget.", "1.0.", "run-sleep.", "function.map-"]
+        .map(|it| site.running(TEAMMATE, it));
+
+    let map = tasks[3]["id"].as_str().unwrap().split('.').nth(1).unwrap();
+    for words in [
+        &["function", "rm", map][..],
+        &["function", "logs", map],
+        &["map", "--function", map, ":::", "1"],
+    ] {
+        let denied = site.by(TEAMMATE, words);
+        assert!(denied.stderr.contains("another user's map"), "{denied:?}");
+    }
+    let run = tasks[2]["framework_id"].as_str().unwrap();
+    let denied = site.by(TEAMMATE, &["framework", "rm", run]);
+    assert!(denied.stderr.contains("`operate`"), "{denied:?}");
+    let account = site.by(
+        OWNER,
+        &["map", "--cpus=0.1", "--mem=64", "id", ":::", "-un"],
+    );
+    assert_eq!(account.ok().trim(), OWNER);
+
+    let callers = [
+        site.credentials(TEAMMATE),
+        site.credentials(OWNER),
+        operator,
+    ]
+    .map(|it| Credentials::read(&it).unwrap());
+    let mut rows = rows();
+    rows.retain(|it| ["master", "agent"].contains(&it.component) && it.expected[1] == "yes");
+    rows.retain(|it| {
+        [it.target, it.body]
+            .iter()
+            .any(|it| it.contains("$TASK") || it.contains("$SECOND"))
+    });
+    assert!(rows.len() > 20 && rows.last().unwrap().target == "Operator/KillTask");
+    let mut wrong = Vec::new();
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        for (task, row) in tasks
+            .iter()
+            .flat_map(|task| rows.iter().map(move |row| (task, row)))
+        {
+            let value = |name: &str| task[name].as_str().unwrap();
+            let fill = |text: &str| {
+                let text = text
+                    .replace("$TASK", value("id"))
+                    .replace("$SECOND", value("id"));
+                text.replace("$FRAMEWORK", value("framework_id"))
+            };
+            let (url, kind) = match row.component {
+                "master" => (site.cluster.url(), PrincipalKind::Master),
+                _ => (value("agent_url").to_owned(), PrincipalKind::Agent),
+            };
+            let endpoint = Endpoint::from_shared(url).unwrap().timeout(DEADLINE);
+            let is_open =
+                *task == tasks[0] || VIEWS_TASK.iter().any(|it| row.target.starts_with(it));
+            let expected = [if is_open { "yes" } else { "403" }, "yes", "yes"];
+            for (at, caller) in callers.iter().enumerate() {
+                let channel = caller.connect(&endpoint, kind).await.unwrap();
+                let (outcome, details) = send_request(channel, row, &fill, false).await;
+                if outcome != expected[at] {
+                    wrong.push(format!(
+                        "{} of {} by caller {at}: {outcome}: {details:.300}",
+                        row.target,
+                        value("id")
+                    ));
+                }
+            }
+        }
+    });
+    for mut client in clients {
+        client.kill().and_then(|()| client.wait()).unwrap();
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}

@@ -1,8 +1,9 @@
 //! Feeds an executor's calls to a Python process, and sends back their results, output and files.
 //!
-//! `setup` chooses the interpreter and the directory.
+//! `setup` chooses the interpreter and the directory. `sync` fetches the caller's changes.
 
 mod setup;
+mod sync;
 
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -19,6 +20,7 @@ use tokio::process::{ChildStderr, ChildStdout};
 use tokio::time::Instant;
 
 pub(super) use self::setup::notice_file;
+use self::sync::SyncState;
 use super::calls::{CurrentCall, WorkerCalls};
 use super::job::file_records;
 use super::runtime::{RuntimeProcessGroup, start_failure};
@@ -34,6 +36,8 @@ const PIPE_LEN: usize = 64 * 1024;
 const OUTPUT_DELAY: Duration = Duration::from_millis(50);
 /// How long Python may run its exit handlers after its last call.
 const EXIT_TIME: Duration = Duration::from_secs(2);
+/// Looking for remarks after each call would slow down the shortest ones.
+const REMARK_INTERVAL: Duration = Duration::from_millis(10);
 
 enum PythonEvent {
     Record(u8, Bytes),
@@ -54,6 +58,9 @@ struct PythonProcess {
     unsent: BytesMut,
     /// The copy of the caller's files, and its changes.
     copy: Option<Workspace>,
+    sync: SyncState,
+    /// Until then, only the last call of a batch looks for remarks.
+    next_remarks: Instant,
     /// It distinguishes this worker's version of a file from the others.
     number: u64,
     timeout: Duration,
@@ -92,7 +99,9 @@ impl PythonProcess {
             buffers: [vec![0; PIPE_LEN], vec![0; PIPE_LEN]],
             calls: Arc::clone(calls),
             unsent: BytesMut::new(),
-            copy: copy.map(Workspace::in_place),
+            copy,
+            sync: SyncState::default(),
+            next_remarks: Instant::now(),
             number: crc32fast::hash(program.settings.path.as_bytes()).into(),
             timeout: Duration::from_secs(program.settings.timeout_secs.into()),
         })
@@ -211,7 +220,14 @@ impl PythonProcess {
     async fn run(&mut self, call: &CurrentCall) -> io::Result<Option<ExitStatus>> {
         let (calls, deadline) = (Arc::clone(&self.calls), call.started + self.timeout);
         let (mut wake, mut is_exiting, mut request) = (deadline, false, None::<Bytes>);
-        self.write(record::CALL, &call.item.payload).await;
+        match self.update_files(call).await {
+            Ok(payload) => self.write(record::CALL, &payload).await,
+            Err(error) => {
+                let message = format!("cannot give the worker your changed files: {error}");
+                calls.respond(&call.id, CallOutcome::error("Command.LostOutput", &message));
+                return Ok(None);
+            }
+        }
         let result = loop {
             let event = tokio::select! {
                 biased;
@@ -278,6 +294,12 @@ impl PythonProcess {
     }
 
     async fn send_files(&mut self, call: &CurrentCall) -> io::Result<()> {
+        if call.started >= self.next_remarks || self.calls.lock().queue.is_empty() {
+            self.next_remarks = call.started + REMARK_INTERVAL;
+            for remark in self.copy.iter_mut().flat_map(Workspace::take_remarks) {
+                record::put(&mut self.unsent, record::NOTE, remark.as_bytes());
+            }
+        }
         let files = self.copy.as_mut().map(Workspace::keep_changes);
         let files = files.transpose()?.unwrap_or_default();
         if files.is_empty() {

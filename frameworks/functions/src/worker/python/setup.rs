@@ -5,11 +5,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use allotment_projects::cache::{CACHE_VARIABLE, ENVIRONMENT_VARIABLE, TEMPORARY_PREFIX};
-use allotment_projects::task::PROJECT_DIRECTORY;
+use allotment_projects::internal::boot_id;
 use nix::unistd::{AccessFlags, access};
 use tokio::process::Command;
 
-use crate::executor::origin::{CallerOrigin, ORIGIN_VARIABLE, boot_id};
+use crate::executor::origin::{CallerOrigin, ORIGIN_VARIABLE};
+use crate::worker::workspace::Workspace;
 use crate::worker::{MAP_PROJECT_START, WorkerProgram};
 
 /// The script in the archive that serves the calls.
@@ -34,7 +35,7 @@ fn interpreter(program: &WorkerProgram, origin: &CallerOrigin) -> (Command, bool
         .interpreter
         .as_ref()
         .filter(|(path, _)| is_runnable(path));
-    if let Some((path, _)) = own.filter(|(_, environment)| environment.is_here()) {
+    if let Some((path, _)) = own.filter(|(_, environment)| environment.0.is_here()) {
         let mut command = Command::new(path);
         command.envs(origin.variables.clone());
         return (command, true);
@@ -58,21 +59,24 @@ fn interpreter(program: &WorkerProgram, origin: &CallerOrigin) -> (Command, bool
     )
 }
 
-/// The worker's command, and the top of its copy of the caller's files unless it shares them.
-pub(super) fn command(program: &WorkerProgram) -> io::Result<(Command, Option<PathBuf>)> {
+/// The worker's command, and its copy of the caller's files unless it shares them.
+pub(super) fn command(program: &WorkerProgram) -> io::Result<(Command, Option<Workspace>)> {
     let origin: CallerOrigin =
         serde_json::from_str(&env::var(ORIGIN_VARIABLE).unwrap_or_default())?;
     let code = program.root.clone().unwrap_or_default();
     let (mut command, has_own_packages) = interpreter(program, &origin);
     let start = env::var_os(MAP_PROJECT_START);
-    let shared = origin.directory.filter(|it| {
+    let shared = origin.directory.map(|it| it.0).filter(|it| {
         it.is_here() && (start.is_none() || access(&it.path, AccessFlags::W_OK).is_ok())
     });
-    let copy = code.with_file_name(PROJECT_DIRECTORY);
+    let copy = Workspace::in_place(code.clone());
     let (directory, copy) = match shared {
         Some(shared) => (shared.path, None),
         None => (
-            copy.join(start.unwrap_or_default()).components().collect(),
+            copy.top()
+                .join(start.unwrap_or_default())
+                .components()
+                .collect(),
             Some(copy),
         ),
     };
@@ -87,7 +91,7 @@ pub(super) fn command(program: &WorkerProgram) -> io::Result<(Command, Option<Pa
     let settings = serde_json::json!({
         "version": origin.version,
         "has_own_packages": has_own_packages,
-        "copy": copy,
+        "copy": copy.as_ref().map(Workspace::top),
         "objects": Path::new(&cache).join(objects),
     });
     command

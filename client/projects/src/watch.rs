@@ -1,4 +1,4 @@
-//! Learns from inotify which paths a command has touched.
+//! Learns from inotify which paths a command or the user has touched.
 //!
 //! A project often holds all inputs of its map. Listing it after each of them would take quadratic
 //! time.
@@ -11,37 +11,42 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
+use rustix::io::Errno;
 
 #[derive(Debug)]
-pub(super) struct DirectoryWatcher {
+pub struct DirectoryWatcher {
     inotify: OwnedFd,
     directories: BTreeMap<i32, PathBuf>,
 }
 
 impl DirectoryWatcher {
     /// `None` if the user has reached the kernel's limit.
-    pub(super) fn new() -> Option<Self> {
+    pub fn new() -> Option<Self> {
         Some(Self {
             inotify: inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok()?,
             directories: BTreeMap::new(),
         })
     }
 
-    /// Watches the entries of one directory below `root`, and returns whether it can.
-    pub(super) fn add(&mut self, root: &Path, directory: &Path) -> bool {
+    /// Watches the entries of one directory below `root`. Returns whether that is new, or `None` if
+    /// the user has reached the kernel's limit.
+    pub fn add(&mut self, root: &Path, directory: &Path) -> Option<bool> {
         // A write through a memory map shows only when the file is closed.
         let writes = WatchFlags::MODIFY | WatchFlags::CLOSE_WRITE | WatchFlags::ATTRIB;
         let names =
             WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE | WatchFlags::MOVE_SELF;
-        let added = inotify::add_watch(&self.inotify, root.join(directory), writes | names);
-        added
-            .map(|id| self.directories.insert(id, directory.to_owned()))
-            .is_ok()
+        let id = match inotify::add_watch(&self.inotify, root.join(directory), writes | names) {
+            // Its parent has the event.
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::ACCESS) => return Some(false),
+            added => added.ok()?,
+        };
+        let earlier = self.directories.insert(id, directory.to_owned());
+        Some(earlier.as_deref() != Some(directory))
     }
 
     /// The paths at or below which anything has changed since the last call, in order. None is
     /// below another, and the empty one stands for everything.
-    pub(super) fn take_touched(&mut self) -> Vec<PathBuf> {
+    pub fn take_touched(&mut self) -> Vec<PathBuf> {
         let (mut buffer, mut touched) = ([MaybeUninit::uninit(); 4096], BTreeSet::new());
         let mut events = inotify::Reader::new(&self.inotify, &mut buffer);
         while let Ok(event) = events.next() {

@@ -1,4 +1,4 @@
-//! Brings the files that the command has written back into its project.
+//! Brings the files that a task has written back into its project, directly from its agent.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -10,9 +10,9 @@ use allotment_framework_sdk::{Sandboxes, Update};
 use allotment_projects::delivery::ResultOrigin;
 use allotment_projects::format_size;
 use allotment_projects::internal::ResultDirectory;
-use allotment_projects::task::{PROJECT_DIRECTORY, RESULTS_FILE};
+use allotment_projects::task::RESULTS_FILE;
 use allotment_types::{AgentId, FrameworkId, TaskId};
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use bytes::{Buf as _, Bytes};
 use futures_util::StreamExt as _;
 use tokio::sync::mpsc;
@@ -28,33 +28,46 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The download waits while this many pieces are not written.
 const PIECES_MAX: usize = 4;
 
-/// Delivers the results of a task that has ended with `update`.
-pub(super) async fn fetch(
+/// Delivers the results of an `allot run` that has ended with `update`.
+pub(crate) async fn of_run(
     ctx: &CliContext,
     project: &SentProject,
     (agent, framework): (&AgentId, &FrameworkId),
     update: &Update,
 ) -> anyhow::Result<()> {
-    let task = &update.task;
-    match update.sandbox.as_ref().map(ProjectResults::of) {
-        _ if update.exit.is_none() => return Ok(()),
-        Some(ProjectResults::Unchanged) => return Ok(()),
-        Some(ProjectResults::Uncollected) => bail!(
-            "the agent could not pack the command's files, which needs as much free disk as they \
-             take; they are in the directory `{PROJECT_DIRECTORY}` of the sandbox of task {task}"
-        ),
-        _ => {}
+    let is_unchanged =
+        update.sandbox.as_ref().map(ProjectResults::of) == Some(ProjectResults::Unchanged);
+    if update.exit.is_none() || is_unchanged {
+        return Ok(());
     }
-    let root = &project.snapshot.root;
-    let failed = || {
-        format!(
-            "cannot bring the files of task {task} back to {}",
-            root.display()
-        )
-    };
-    let mut directory = ResultDirectory::new(&File::open(root).with_context(failed)?)?;
-    directory.followed.clone_from(&project.followed);
+    let (task, root) = (&update.task, &project.snapshot.root);
     let origin = ResultOrigin::new(format!("run{}", std::process::id()), project.submitted_ns);
+    let fetched = async {
+        let mut directory = ResultDirectory::new(&File::open(root)?)?;
+        directory.followed.clone_from(&project.followed);
+        fetch(ctx, (directory, origin), (agent, framework, task)).await
+    };
+    match fetched.await {
+        Err(error) if update.sandbox.is_none() && is_not_found(&error) => Ok(()),
+        fetched => fetched.map(drop).with_context(|| {
+            format!(
+                "cannot bring the files back to {}; the agent keeps them for `allot project fetch {task}`",
+                root.display()
+            )
+        }),
+    }
+}
+
+pub(crate) fn is_not_found(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(SandboxesError::NotFound(_)))
+}
+
+/// Delivers a task's results, and returns the number of files.
+pub(crate) async fn fetch(
+    ctx: &CliContext,
+    (mut directory, origin): (ResultDirectory, ResultOrigin),
+    (agent, framework, task): (&AgentId, &FrameworkId, &TaskId),
+) -> anyhow::Result<u64> {
     let (sender, pieces) = mpsc::channel(PIECES_MAX);
     let mut archive = PieceReader(pieces, Bytes::new());
     let delivery = tokio::task::spawn_blocking(move || directory.unpack(&mut archive, &origin));
@@ -65,11 +78,8 @@ pub(super) async fn fetch(
     )
     .await;
     let delivered = delivery.await?;
-    match downloaded {
-        Err(SandboxesError::NotFound(_)) if update.sandbox.is_none() => {}
-        downloaded => downloaded.with_context(failed)?,
-    }
-    let report = delivered.with_context(failed)?;
+    downloaded?;
+    let report = delivered?;
     report
         .notes
         .iter()
@@ -81,7 +91,7 @@ pub(super) async fn fetch(
             format_size(report.len)
         ));
     }
-    Ok(())
+    Ok(report.n_files)
 }
 
 /// Sends the archive's pieces until it ends or their receiver stops, and resumes after an outage.

@@ -1,0 +1,249 @@
+"""The generator, and the cases that it cannot make. The cluster sees none of the user's files."""
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import textwrap
+import unittest
+from pathlib import Path
+
+import generate
+
+ALLOT = os.environ["ALLOT_PROGRAM"]
+HELPERS = """
+soon() { for _ in $(seq 600); do eval "$1" > /dev/null 2>&1 && return; sleep 0.1; done; echo "never: $1" >&2; exit 1; }
+submit() { allot job run --cpus 0.1 "$@" | sed 's/.* //; s/[.]$//'; }
+"""
+TRAIN = """
+import os, signal, sys, time
+epoch = int(open("epoch").read()) if os.path.exists("epoch") else 0
+print("starts at", epoch, file=open("log", "a"))
+def save(*_):
+    print(epoch + 8, file=open("epoch", "w"))
+    sys.exit(143)
+signal.signal(signal.SIGTERM, save)
+print("ready", flush=True)
+if epoch == 0:
+    time.sleep(600)
+os.remove("epoch")
+"""
+
+
+class Generated(unittest.TestCase):
+    def test_a_few_seeds(self):
+        self.assertFalse(generate.main(ALLOT, 1, 3))
+
+
+class ManyGenerated(unittest.TestCase):
+    def test_many_seeds(self):
+        self.assertFalse(generate.main(ALLOT, 4, 30))
+
+
+class Cluster(unittest.TestCase):
+    setup = ":"
+
+    @classmethod
+    def setUpClass(cls):
+        cls.work = Path(tempfile.mkdtemp())
+        cls.addClassCleanup(shutil.rmtree, cls.work)
+        for name in ("homes", "bin"):
+            (cls.work / name).mkdir()
+        (cls.work / "bin/allot").symlink_to(ALLOT)
+        setup = cls.setup.format(data=cls.work / "cluster")
+        cls.cluster, cls.master = generate.start_cluster(ALLOT, cls.work / "homes", cls.work / "cluster", setup)
+        cls.addClassCleanup(cls.cluster.communicate)
+        cls.addClassCleanup(cls.cluster.terminate)
+
+    def setUp(self):
+        self.home = Path(tempfile.mkdtemp(dir=self.work / "homes"))
+        self.top = self.home / "study"
+        self.top.mkdir()
+
+    def write(self, name, text):
+        (self.top / name).parent.mkdir(parents=True, exist_ok=True)
+        (self.top / name).write_text(textwrap.dedent(text))
+
+    def sh(self, script):
+        """Return stdout and stderr."""
+        variables = {"HOME": self.home, "ALLOT_MASTER": self.master, "PYTHONPATH": generate.PYTHON_CLIENT}
+        variables |= {"PATH": f"{self.work}/bin:/usr/bin:/bin", "PYTHON": sys.executable, "WORK": self.work}
+        options = {"cwd": self.top, "env": variables, "text": True, "timeout": 200}
+        ended = subprocess.run(["bash", "-ec", HELPERS + script], capture_output=True, check=False, **options)
+        self.assertEqual(ended.returncode, 0, ended)
+        return ended.stdout, ended.stderr
+
+
+class Commands(Cluster):
+    def test_every_command_runs_at_the_users_path_and_hears_what_it_has_missed(self):
+        self.write(".gitignore", "data/\n")
+        self.write("data/a.csv", "1")
+        self.write("go.sh", "pwd -P; ls data; ls /usr/bin/env; echo 1 > $PWD/made; echo 1 > ../beside")
+        for command in ["allot run -- sh go.sh", "allot job run --wait --stdout out -- sh go.sh >&2; cat out", "allot map sh go.sh ::: 1"]:
+            printed, said = self.sh(f"{command}; rm made")
+            self.assertEqual(printed, f"{self.top}\n/usr/bin/env\n")
+            self.assertIn("listed data/, where files were left out; to send them, add `!/data/`", said)
+            self.assertIn(f"{self.home}/beside does not come back", said)
+        printed, said = self.sh("echo '!/data/' > .allotignore; allot run -- sh go.sh")
+        self.assertIn("a.csv", printed)
+        self.assertNotIn("listed", said)
+
+    def test_a_project_below_a_directory_that_the_agent_lacks_at_its_root(self):
+        script = """mkdir ../root; cd ../root; for it in /*; do if [ -L $it ]; then cp -P $it .; elif [ -d $it ]; then mkdir .$it; mount --rbind $it .$it; fi; done
+            mkdir -p elsewhere/study; echo 'pwd -P; test -e /proc/self/status -a -c /dev/null; cat /elsewhere/study/go.sh > copy' > elsewhere/study/go.sh
+            /usr/sbin/chroot . sh -ec 'cd /elsewhere/study; for n in 1 2 3; do allot run -- sh -e go.sh; done; cmp go.sh copy'"""
+        self.write("inside.sh", script)
+        self.assertEqual(self.sh("unshare --mount sh -e inside.sh")[0], "/elsewhere/study\n" * 3)
+        self.assertFalse(Path("/elsewhere").exists())
+
+    def test_a_held_job_goes_on_with_its_files(self):
+        self.write("train.py", TRAIN)
+        printed, said = self.sh("""id=$(submit -- python3 train.py); soon "allot logs $id | grep ready"
+            allot job fetch $id >&2; cat log; allot job hold $id >&2; soon "allot job fetch $id; test -e epoch"
+            allot job release $id >&2; allot job wait $id >&2; cat log; ls -A | xargs""")
+        self.assertEqual(printed, "starts at 0\nstarts at 0\nstarts at 8\n.allot-replaced epoch log train.py\n")
+        self.assertIn("the command deleted its copy of epoch", said)
+
+    def test_a_removed_job_returns_its_files_unless_they_are_discarded(self):
+        self.write("train.py", TRAIN)
+        start = """id=$(submit -- python3 train.py); soon "allot logs $id | grep ready" """
+        for removal, expected in [
+            ("allot job rm $id", "8"),
+            ("allot job hold $id; soon \"! allot task list | grep -F $id.0\"; allot job rm $id", "8"),
+            ("allot job rm --discard-output $id", ""),
+        ]:
+            printed, _ = self.sh(f"{start}; ({removal}; allot job wait $id || :) >&2; cat epoch || :; rm -f epoch log")
+            self.assertEqual(printed.strip(), expected, removal)
+
+    def test_a_job_that_is_killed_for_its_memory_returns_its_files_and_goes_on_with_them(self):
+        self.write("grow.py", "print('run', file=open('log', 'a')); data = b'x' * (200 << 20)")
+        printed, said = self.sh("""! allot job run --wait --mem 64 -- python3 grow.py >&2; cat log
+            id=$(allot job list -o json | grep -om1 '"cluster": *[0-9]*' | tr -dc 0-9)
+            (allot job edit $id request_memory=512; allot job release $id; allot job wait $id) >&2; cat log""")
+        self.assertEqual(printed, "run\nrun\nrun\n")
+        self.assertIn("Memory limit exceeded", said)
+
+    def test_the_files_of_a_run_that_cannot_deliver_them_can_be_fetched(self):
+        self.write("go.sh", "echo result > out")
+        script = """mount --bind -o ro . .; cd $PWD; ! allot run -- sh go.sh"""
+        _, said = self.sh(f"unshare --mount sh -ec '{script}'")
+        self.assertEqual(self.sh(f"{said.split('`')[-2]} >&2; cat out")[0], "result\n")
+
+    def test_damage_that_leaves_a_cached_files_times_is_repaired(self):
+        self.write("data", "good")
+        self.write("damage.py", """
+            import glob, mmap, os, subprocess, time
+            def run():
+                print(subprocess.run(["allot", "run", "--", "cat", "data"], capture_output=True, text=True).stdout)
+            run()
+            [path] = [it for it in glob.glob(os.environ["WORK"] + "/cluster/**/project-cache/*/data", recursive=True) if os.path.isfile(it)]
+            with open(path, "r+b") as file:
+                mapped = mmap.mmap(file.fileno(), 0)
+            # Only the first write to a page changes the file's times, and the next run notices that one.
+            mapped[:] = b"good"
+            time.sleep(1.1)
+            run()
+            mapped[:] = b"evil"
+            time.sleep(1.1)
+            run()
+            """)
+        self.assertEqual(self.sh("python3 damage.py")[0], "good\n" * 3)
+
+
+class SmallDisk(Cluster):
+    setup = "mkdir -p {data}/agent-1; mount -t tmpfs -o size=100m small {data}/agent-1"
+
+    def test_results_come_back_although_the_agent_has_no_room_to_pack_them(self):
+        self.write("go.sh", "seq 8000000 > big")
+        for command in ["allot run --mem 512 -- sh go.sh", "allot job run --mem 512 --wait -- sh go.sh"]:
+            self.sh(f"{command}; seq 8000000 | cmp big; rm big")
+            # The files are still in the sandbox, and the next command needs their room.
+            self.sh(f"nsenter --mount --target {self.cluster.pid} sh -ec 'rm $(find $WORK/cluster/agent-1 -name big)'")
+
+
+class Executor(Cluster):
+    def python(self, text):
+        self.write("main.py", "from allotment import Executor\nfrom pathlib import Path\nimport os\n" + textwrap.dedent(text))
+        return self.sh("$PYTHON main.py")
+
+    def test_a_log_that_a_worker_keeps_open_loses_no_line(self):
+        printed, _ = self.python("""
+            import logging
+            def work(n):
+                logging.basicConfig(filename="work.txt", format="%(message)s")
+                logging.error(n)
+            with Executor(1, cpus=0.1, mem=256) as pool:
+                for n in range(0, 6, 2):
+                    pool.submit(work, n).result()
+                    with open("work.txt", "a") as file:
+                        print(n + 1, file=file)
+            print(*Path("work.txt").read_text().split())
+            """)
+        self.assertEqual(printed, "0 1 2 3 4 5\n")
+
+    def test_a_call_sees_the_callers_changes_and_the_other_calls_files(self):
+        self.write(".gitignore", "out/\n*.log\n")
+        printed, said = self.python("""
+            import hashlib, random, shutil, time
+            def tree():
+                paths = (it for it in Path(__file__).parent.rglob("*") if it.is_file() and "__pycache__" not in it.parts)
+                return {str(it): hashlib.sha256(it.read_bytes()).hexdigest() for it in paths if it.suffix != ".log"}
+            def write(name, length, seed):
+                Path(name).parent.mkdir(parents=True, exist_ok=True)
+                with open(name, "ab") as file:
+                    file.write(random.Random(seed).randbytes(length))
+            def slow_tree(_):
+                time.sleep(0.05)
+                return os.environ["MESOS_SANDBOX"], tree()
+            rng, workers = random.Random(1), set()
+            with Executor(3, cpus=0.1, mem=256) as pool:
+                list(pool.map(time.sleep, [1.5] * 3))
+                for n in range(40):
+                    name, length = rng.choice(["a", "b", "d/a", "d/e/a", "f/a"]), rng.choice([0, 9, 9, 1 << 20, 3_500_000])
+                    step = rng.randrange(5)
+                    if step == 0:
+                        shutil.rmtree("d", ignore_errors=True)
+                    elif step == 1:
+                        write(name, length, n)
+                    elif step == 2 and os.path.exists("f"):
+                        os.rename("f", f"g{n}")
+                    else:
+                        pool.submit(write, rng.choice(["", "out/"]) + name, length, n).result()
+                    for worker, seen in pool.map(slow_tree, range(4)):
+                        workers.add(worker)
+                        assert seen == tree(), (n, step, set(seen.items()) ^ set(tree().items()))
+                pool.submit(write, "out/brief", 1, 0).result()
+                os.remove("out/brief")
+                assert all(seen == tree() for _, seen in pool.map(slow_tree, range(9)))
+                write("mine.log", 1, 0)
+                pool.submit(int).result()
+            print(len(workers) > 1, list(Path().rglob("*~")))
+            """)
+        self.assertEqual(printed, "True []\n")
+        self.assertIn("mine.log has changed, but is left out (ignored)", said)
+
+    def test_the_user_hears_that_workers_keep_an_edited_module(self):
+        self.write("helper.py", "def value(): return 1")
+        self.write("later.py", "value = 1")
+        printed, said = self.python("""
+            import helper
+            with Executor(1, cpus=0.1, mem=128) as pool:
+                pool.submit(helper.value).result()
+                Path("helper.py").write_text("def value(): return 2")
+                Path("later.py").write_text("value = 2")
+                print(pool.submit(lambda: __import__("later").value).result())
+            """)
+        self.assertEqual(printed, "2\n")
+        self.assertIn("helper.py has changed, but the workers that have imported it keep the old code", said)
+        self.assertNotIn("later.py", said)
+
+    def test_dask_reads_and_writes_by_absolute_paths(self):
+        self.write("in.txt", "1\n2\n")
+        printed, _ = self.python("""
+            import dask.bag
+            with Executor(2, cpus=0.1, mem=512) as pool, dask.config.set(scheduler=pool):
+                dask.bag.read_text("in.txt").map(lambda it: str(int(it) * 2)).to_textfiles("out/*.txt")
+                print(dask.bag.read_text("out/*.txt").map(int).sum().compute())
+            """)
+        self.assertEqual(printed, "6\n")

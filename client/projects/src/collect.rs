@@ -1,0 +1,79 @@
+//! Reads a checkout: its changes as an archive of results, and whether the rest is intact.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+
+use allotment_files::internal::{Draft, FileMode};
+
+use crate::archive::{self, ResultHeader};
+use crate::checkout::Checkout;
+use crate::files::FileStamp;
+use crate::task::RESULTS_FILE;
+use crate::tracked::{WHOLE, open_result};
+
+/// As [`Checkout::write_results`], with `remarks` for the user.
+///
+/// # Errors
+/// The directory cannot be read, or the archive cannot be written.
+pub fn write_results(
+    checkout: &mut Checkout,
+    root: &File,
+    sandbox: &File,
+    remarks: Vec<String>,
+) -> io::Result<bool> {
+    let changes = checkout.changes(root, remarks)?;
+    if changes.is_empty() {
+        return Ok(false);
+    }
+    let mut draft = BufWriter::new(Draft::create_in(sandbox, RESULTS_FILE, FileMode::Private)?);
+    write_archive(root, changes, &mut draft)?;
+    draft.into_inner()?.commit().map(|_| true)
+}
+
+/// Sends the archive of what differs from the snapshot now. It needs no room on the disk.
+///
+/// # Errors
+/// The directory cannot be read, a file shrinks meanwhile, or `out` fails.
+pub fn stream_results(checkout: &mut Checkout, root: &File, out: &mut dyn Write) -> io::Result<()> {
+    write_archive(root, checkout.changes(root, Vec::new())?, out)
+}
+
+fn write_archive(root: &File, changes: Vec<ResultHeader>, out: &mut dyn Write) -> io::Result<()> {
+    out.write_all(&archive::MAGIC)?;
+    for mut header in changes.into_iter().chain([ResultHeader::default()]) {
+        match open_result(root, &mut header)? {
+            Some(mut file) => archive::write_entry(out, &header, &mut file)?,
+            None => archive::write_entry(out, &header, &mut io::empty())?,
+        }
+    }
+    out.flush()
+}
+
+/// Reads the whole checkout, so that its next update replaces the files that the disk has damaged.
+/// Returns their number.
+///
+/// # Errors
+/// The directory cannot be listed.
+pub fn verify(checkout: &mut Checkout, root: &File) -> io::Result<usize> {
+    checkout.tree().verify(root)
+}
+
+impl Checkout {
+    /// The entries of its archive, with `remarks` for the user.
+    fn changes(&mut self, root: &File, remarks: Vec<String>) -> io::Result<Vec<ResultHeader>> {
+        let mut changes = Vec::from_iter(remarks.into_iter().map(ResultHeader::remark));
+        changes.extend(self.tree().changes(root, &[WHOLE])?);
+        // The user already has these, so their deletion is news.
+        let is_gone = |path: &&Vec<u8>| FileStamp::at(root, path).is_ok_and(|it| it.is_none());
+        changes.extend(
+            self.resumed
+                .iter()
+                .filter(is_gone)
+                .map(|path| ResultHeader {
+                    path: path.clone(),
+                    ..ResultHeader::default()
+                }),
+        );
+        Ok(changes)
+    }
+}

@@ -1,0 +1,99 @@
+//! The directory that a snapshot was taken from, and whether another process has the same one.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+/// The `statfs` types of NFS, Lustre, GPFS, BeeGFS, Ceph, SMB 2, CIFS, AFS, PanFS, WekaFS, GFS2,
+/// OCFS2, 9P and FUSE.
+const NETWORK_FILE_SYSTEMS: [u32; 14] = [
+    0x6969,
+    0x0bd0_0bd0,
+    0x4750_4653,
+    0x1983_0326,
+    0x00c3_6400,
+    0xfe53_4d42,
+    0xff53_4d42,
+    0x5346_414f,
+    0xaad7_aaea,
+    0x1803_1977,
+    0x0116_1970,
+    0x7461_636f,
+    0x0102_1997,
+    0x6573_5546,
+];
+
+/// Identifies a directory among machines. A path is not enough: each has its own `/usr`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirectoryIdentity {
+    pub path: PathBuf,
+    inode: u64,
+    /// The boot id and the device, unless the file system is on a network.
+    disk: Option<(String, u64)>,
+}
+
+impl DirectoryIdentity {
+    /// `None` if this process cannot reach the directory.
+    pub fn of(path: PathBuf) -> Option<Self> {
+        let metadata = path.join(".").metadata().ok()?;
+        let kind = u32::try_from(rustix::fs::statfs(&path).ok()?.f_type);
+        let is_remote = kind.is_ok_and(|it| NETWORK_FILE_SYSTEMS.contains(&it));
+        Some(Self {
+            path,
+            inode: metadata.ino(),
+            disk: (!is_remote).then(|| (boot_id(), metadata.dev())),
+        })
+    }
+
+    /// Whether this process has the same directory at its path. On a small cluster, one of the two
+    /// machines is often the file server, where the directory is local.
+    pub fn is_here(&self) -> bool {
+        Self::of(self.path.clone()).is_some_and(|here| {
+            here.inode == self.inode && here.disk.zip(self.disk.clone()).is_none_or(|(a, b)| a == b)
+        })
+    }
+}
+
+pub fn boot_id() -> String {
+    kernel_value("random/boot_id")
+}
+
+fn kernel_value(name: &str) -> String {
+    let text = std::fs::read_to_string(format!("/proc/sys/kernel/{name}"));
+    text.unwrap_or_default().trim().to_owned()
+}
+
+/// Where a snapshot comes from. It travels in the manifest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProjectOrigin {
+    directory: DirectoryIdentity,
+    host: String,
+    /// Otherwise the snapshot has only the files that its command names.
+    pub is_whole: bool,
+}
+
+impl ProjectOrigin {
+    pub(crate) fn of(root: &Path, is_whole: bool) -> Option<Self> {
+        Some(Self {
+            directory: DirectoryIdentity::of(root.to_owned())?,
+            host: kernel_value("hostname"),
+            is_whole,
+        })
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.directory.path
+    }
+
+    /// Whether this process has the user's own directory. A schedule outlives a boot id.
+    pub fn is_here(&self) -> bool {
+        let has_inode = (self.path().metadata()).is_ok_and(|it| it.ino() == self.directory.inode);
+        let is_rebooted = || {
+            let disk = self.directory.disk.as_ref();
+            disk.is_some_and(|(boot, _)| *boot != boot_id())
+                && self.host == kernel_value("hostname")
+        };
+        has_inode && (self.directory.is_here() || is_rebooted())
+    }
+}

@@ -1,0 +1,221 @@
+//! Where a task finds its project, and what it does that the user could miss: a write beside the
+//! project, or a listing of a directory that is incomplete.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, Timespec, Timestamps, UTIME_OMIT};
+use serde::{Deserialize, Serialize};
+
+use crate::files::{self, as_path};
+use crate::manifest::{Manifest, ManifestEntry};
+use crate::omission::OmissionCause;
+use crate::origin::ProjectOrigin;
+
+/// The sandbox file that gives a worker its [`ProjectPlace`].
+pub const PLACE_FILE: &str = ".allot.place";
+/// Each costs every command a system call. The summary of the submission names the others.
+const INCOMPLETE_MAX: usize = 16;
+/// How many paths a remark names.
+const NAMED_MAX: usize = 3;
+/// The starts of the names that the agent, the queue and workers create in a running task's sandbox.
+const SANDBOX_PREFIXES: [&str; 6] = [
+    "_condor_",
+    "containers",
+    "make-way",
+    "stderr",
+    "stdout",
+    "work-",
+];
+
+/// A directory above the project that exists only for the task.
+#[derive(Debug, Serialize, Deserialize)]
+struct OutsideDirectory {
+    in_sandbox: PathBuf,
+    /// How the command spells it.
+    shown: PathBuf,
+    #[serde(skip)]
+    known: BTreeSet<Vec<u8>>,
+}
+
+/// The surroundings of one copy of a project.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct ProjectPlace {
+    /// The user's own path, if the task has the copy there.
+    pub mounted_at: Option<PathBuf>,
+    /// What the user is told in any case.
+    pub remarks: Vec<String>,
+    outside: Vec<OutsideDirectory>,
+    /// Directories, each with the path that would send what it lacks.
+    incomplete: Vec<(String, String)>,
+}
+
+/// Where a snapshot comes from, unless its client is of an earlier release.
+pub fn origin_of(manifest: &Manifest) -> Option<ProjectOrigin> {
+    manifest.origin()
+}
+
+/// Notes which directories of a snapshot lack something that the user has.
+pub(crate) fn mark_incomplete(
+    root: &Path,
+    entries: &mut [ManifestEntry],
+    omitted: &BTreeMap<PathBuf, OmissionCause>,
+) {
+    use OmissionCause::{Ignored, OutsideLink};
+    let position = |entries: &[ManifestEntry], path: &Path| {
+        let path = path.as_os_str().as_encoded_bytes();
+        entries.binary_search_by(|it| (*it.path).cmp(path)).ok()
+    };
+    let mut n_marked = 0;
+    for (path, _) in omitted
+        .iter()
+        .filter(|(_, it)| matches!(it, Ignored | OutsideLink))
+    {
+        // Tools list their own caches, and Python lists the top of every project.
+        let is_hidden = path
+            .iter()
+            .any(|it| it.as_encoded_bytes().starts_with(b"."));
+        let own = position(entries, path);
+        let Some(at) = own.or_else(|| position(entries, path.parent()?)) else {
+            continue;
+        };
+        let is_empty = || {
+            root.join(path)
+                .read_dir()
+                .is_ok_and(|mut it| it.next().is_none())
+        };
+        let entry = &mut entries[at];
+        let is_new = entry.left_out.is_none();
+        if is_hidden || is_new && n_marked == INCOMPLETE_MAX || own.is_some() && is_empty() {
+            continue;
+        }
+        n_marked += usize::from(is_new);
+        entry.left_out = Some(match is_new && own.is_none() {
+            true => path.display().to_string(),
+            false => format!("{}/", as_path(&entry.path).display()),
+        });
+    }
+}
+
+impl ProjectPlace {
+    pub fn of(manifest: &Manifest) -> Self {
+        let incomplete = manifest.entries.iter().filter_map(|entry| {
+            let line = entry.left_out.clone()?;
+            Some((String::from_utf8(entry.path.clone()).ok()?, line))
+        });
+        Self {
+            incomplete: incomplete.take(INCOMPLETE_MAX).collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Reads the [`PLACE_FILE`]. A worker without a project works directly below its sandbox.
+    pub fn read(sandbox: &Path) -> Self {
+        let stored = std::fs::read(sandbox.join(PLACE_FILE)).ok();
+        (stored.and_then(|it| serde_json::from_slice(&it).ok())).unwrap_or_else(|| {
+            let mut place = Self::default();
+            place.add_sandbox();
+            place
+        })
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+
+    /// Reports the new entries of this directory of the sandbox, which the task has at `shown`.
+    pub fn add_outside(&mut self, in_sandbox: PathBuf, shown: PathBuf) {
+        self.outside.push(OutsideDirectory {
+            in_sandbox,
+            shown,
+            known: BTreeSet::new(),
+        });
+    }
+
+    /// Reports the new entries of the sandbox, for a copy that is used where it lies.
+    pub fn add_sandbox(&mut self) {
+        self.add_outside(PathBuf::new(), "..".into());
+    }
+
+    /// Takes the present state as the one before any command. `root` is the copy.
+    pub fn begin(&mut self, sandbox: &File, root: &File) {
+        for directory in &mut self.outside {
+            directory.known = directory.list(sandbox).unwrap_or_default();
+        }
+        let time = |tv_nsec| Timespec { tv_sec: 0, tv_nsec };
+        let times = Timestamps {
+            last_access: time(0),
+            last_modification: time(UTIME_OMIT),
+        };
+        // Even `relatime` records the first listing after this.
+        let reset = |path: &str| {
+            rustix::fs::futimens(files::open_directory(root, path.as_bytes()).ok()?, &times).ok()
+        };
+        self.incomplete.retain(|(path, _)| reset(path).is_some());
+    }
+
+    /// What the user must be told about the commands so far. Nothing is told twice.
+    pub fn take_remarks(&mut self, sandbox: &File, root: &File) -> Vec<String> {
+        let mut remarks = std::mem::take(&mut self.remarks);
+        let is_listed = |(path, _): &mut (String, String)| {
+            rustix::fs::statat(root, &**path, AtFlags::SYMLINK_NOFOLLOW)
+                .is_ok_and(|it| it.st_atime != 0)
+        };
+        let (listed, lines): (Vec<_>, Vec<_>) = (self.incomplete.extract_if(.., is_listed))
+            .map(|(path, line)| (format!("{path}/"), format!("`!/{line}`")))
+            .unzip();
+        if !listed.is_empty() {
+            remarks.push(format!(
+                "the command listed {}, where files were left out; to send them, add {} to .allotignore",
+                enumerate(&listed),
+                enumerate(&lines)
+            ));
+        }
+        let mut written = Vec::new();
+        for directory in &mut self.outside {
+            for name in directory.list(sandbox).unwrap_or_default() {
+                let path = directory.shown.join(as_path(&name));
+                written.extend(
+                    directory
+                        .known
+                        .insert(name)
+                        .then(|| path.display().to_string()),
+                );
+            }
+        }
+        if !written.is_empty() {
+            remarks.push(format!(
+                "{} does not come back, because it is outside the project; write below the project, or send a larger one with --project",
+                enumerate(&written)
+            ));
+        }
+        remarks
+    }
+}
+
+impl OutsideDirectory {
+    /// Programs keep their caches and settings in hidden entries.
+    fn list(&self, sandbox: &File) -> io::Result<BTreeSet<Vec<u8>>> {
+        let path = self.in_sandbox.as_os_str().as_encoded_bytes();
+        let is_own = |name: &[u8]| {
+            path.is_empty()
+                && SANDBOX_PREFIXES
+                    .iter()
+                    .any(|it| name.starts_with(it.as_bytes()))
+        };
+        let directory = files::open_directory(sandbox, path)?;
+        let names = files::list(&directory)?.flatten();
+        Ok(names
+            .filter(|it| !it.starts_with(b".") && !is_own(it))
+            .collect())
+    }
+}
+
+fn enumerate(names: &[String]) -> String {
+    match names.split_at_checked(NAMED_MAX) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}
