@@ -1,21 +1,19 @@
 //! `allot project`: what a directory would send, and the snapshots that the queue stores.
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use allotment_batch::internal::project::SnapshotView;
-use allotment_projects::delivery::ResultOrigin;
 use allotment_projects::format_size;
-use allotment_projects::internal::ResultDirectory;
 use allotment_projects::omission::OmissionCause;
 use anyhow::Context as _;
 use serde::Serialize;
 use serde_json::json;
 
 use crate::context::CliContext;
-use crate::exit::{CliError, usage};
+use crate::exit::CliError;
 use crate::output::{self, OutputFormat, TableCell, TableRow, WatchArgs};
+use crate::queue::pending_runs::PendingRun;
 use crate::queue::project::{ProjectFlags, choose, take_snapshot};
 use crate::queue::{connect, results};
 
@@ -38,13 +36,13 @@ enum ProjectCommand {
     },
     /// Bring back the files of an `allot run` that could not deliver them, or that was killed
     ///
-    /// Example: `allot project fetch run-python3.4711`
+    /// Example: `allot project fetch`
     Fetch {
-        /// Task id, or a prefix of one, as in `allot task list --all`
-        task: String,
-        /// Project directory
-        #[arg(default_value = ".", value_name = "DIR", value_hint = clap::ValueHint::DirPath)]
-        directory: PathBuf,
+        /// Task id, or a prefix of one [default: all such runs of the current project]
+        task: Option<String>,
+        /// Write the files to this directory [default: the run's project]
+        #[arg(value_name = "DIR", value_hint = clap::ValueHint::DirPath)]
+        directory: Option<PathBuf>,
     },
     /// List your snapshots in the cluster
     ///
@@ -95,7 +93,7 @@ impl TableRow for SnapshotView {
 pub(crate) async fn run(ctx: &CliContext, args: ProjectArgs) -> anyhow::Result<ExitCode> {
     match args.command {
         ProjectCommand::Show { directory } => show(ctx.output, directory)?,
-        ProjectCommand::Fetch { task, directory } => fetch(ctx, &task, &directory).await?,
+        ProjectCommand::Fetch { task, directory } => fetch(ctx, task, directory).await?,
         ProjectCommand::List { watch } => {
             let list = async || {
                 let mut snapshots = connect(ctx).await?.list_snapshots().await?;
@@ -113,37 +111,69 @@ pub(crate) async fn run(ctx: &CliContext, args: ProjectArgs) -> anyhow::Result<E
     Ok(ExitCode::SUCCESS)
 }
 
-async fn fetch(ctx: &CliContext, task: &str, directory: &Path) -> anyhow::Result<()> {
-    let root = File::open(directory)
-        .map_err(|error| usage(format!("cannot open {}: {error}", directory.display())))?;
-    let task = allotment_operator::task::find(ctx, task).await?;
-    let location = (
-        &task.agent_id.parse()?,
-        &task.framework_id.parse()?,
-        &task.id.parse()?,
-    );
-    // No result is known to be older than this task, so none is replaced unless the task got it.
-    let target = (
-        ResultDirectory::new(&root)?,
-        ResultOrigin::new("fetched".to_owned(), 0),
-    );
-    let n_files = match results::fetch(ctx, target, location).await {
-        Err(error) if results::is_not_found(&error) => {
-            let cause = "it had no project, has changed nothing, or its sandbox is deleted";
-            return Err(CliError::NotFound(format!(
-                "no files of task {} were found: {cause}",
-                task.id
-            ))
-            .into());
-        }
-        fetched => fetched?,
+/// The runs that this machine remembers, or else the one that the master does.
+async fn pending_runs(ctx: &CliContext, task: Option<&str>) -> anyhow::Result<Vec<PendingRun>> {
+    let current = std::env::current_dir().context("cannot determine the current directory")?;
+    let runs = PendingRun::abandoned(|run| match task {
+        Some(prefix) => run.task.as_str().starts_with(prefix),
+        None => current.starts_with(&run.root),
+    });
+    let Some(task) = task.filter(|_| runs.is_empty()) else {
+        return Ok(runs);
     };
-    let message = format!("fetched the files of task {}", task.id);
-    output::done(
-        ctx.output,
-        json!({ "task": task.id, "files": n_files }),
-        &message,
-    )
+    let task = allotment_operator::task::find(ctx, task).await?;
+    let ids = (
+        task.agent_id.parse()?,
+        task.framework_id.parse()?,
+        task.id.parse()?,
+    );
+    Ok(vec![PendingRun::new(ids, current)])
+}
+
+async fn fetch(
+    ctx: &CliContext,
+    task: Option<String>,
+    directory: Option<PathBuf>,
+) -> anyhow::Result<()> {
+    let (mut fetched, mut failure) = (Vec::new(), None);
+    for mut run in pending_runs(ctx, task.as_deref()).await? {
+        let id = run.task.to_string();
+        if let Some(directory) = &directory {
+            run.root.clone_from(directory);
+        }
+        let live = allotment_operator::task::list(ctx, Some(&id), false).await?;
+        let is_running = live
+            .iter()
+            .any(|it| it.framework_id == run.framework.as_str());
+        match results::fetch(ctx, &run).await {
+            Ok(n_files) => {
+                fetched.push(json!({ "task": id, "files": n_files, "running": is_running }))
+            }
+            Err(error) if results::is_not_found(&error) => output::note(&format!(
+                "task {id} has no files: it had no project, has changed nothing, or its sandbox is deleted"
+            )),
+            Err(error) => {
+                failure = Some(error.context(format!("cannot fetch the files of task {id}")));
+                continue;
+            }
+        }
+        match is_running {
+            true => output::note(&format!(
+                "task {id} still runs; fetch again when it has ended"
+            )),
+            false => run.forget(),
+        }
+    }
+    if let Some(error) = failure {
+        return Err(error);
+    }
+    if fetched.is_empty() {
+        let message =
+            "no files were found; `allot task list --all` shows the tasks that you can name";
+        return Err(CliError::NotFound(message.to_owned()).into());
+    }
+    let message = format!("fetched the files of {} task(s)", fetched.len());
+    output::done(ctx.output, json!({ "tasks": fetched }), &message)
 }
 
 fn show(format: OutputFormat, directory: PathBuf) -> anyhow::Result<()> {

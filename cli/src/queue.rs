@@ -2,6 +2,7 @@
 
 mod causes;
 pub(crate) mod failures;
+pub(crate) mod pending_runs;
 pub(crate) mod project;
 pub(crate) mod python_environment;
 pub(crate) mod results;

@@ -1,6 +1,7 @@
 //! `allot run`: runs one task, streams its output and returns its exit code.
 //!
 //! - `task`: builds the task from the command line; `container`: its container.
+//! - `unsent`: what a run without a project has missed.
 //! - [`streams`]: streams the task's output; `terminal`: interactive input.
 //! - [`allotment_run`]: the framework that places the task.
 
@@ -8,6 +9,7 @@ mod container;
 mod streams;
 mod task;
 mod terminal;
+mod unsent;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -32,6 +34,7 @@ use crate::amount;
 use crate::context::CliContext;
 use crate::exit::{self, CliError};
 use crate::output::{self, LaunchProgress, status_line as note};
+use crate::queue::pending_runs::PendingRun;
 use crate::queue::project::{self, SentProject};
 use crate::workload::WorkloadFlags;
 use streams::OutputCopier;
@@ -140,6 +143,7 @@ async fn try_run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<u8> {
     );
     let request = args.workload.project(&args.command, image, workdir)?;
     let (project_flags, image) = (args.workload.project.clone(), image.map(str::to_owned));
+    let words = request.is_some().then(|| args.command.clone());
     let (mut task, ports) = task::read(args)?;
     let mut project = project::send(ctx, request).await?;
     task.env
@@ -176,15 +180,26 @@ async fn try_run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<u8> {
         n_signals: 0,
         n_failed_masters: 0,
         last_notice: String::new(),
+        project: project.as_ref(),
+        pending: None,
     };
     let ended = tokio::select! {
         ended = job.run_until_ended(&mut signals) => ended,
         never = project::keep_stored(ctx, project.as_ref()) => match never {},
     };
     let code = match ended {
-        Ok(()) => job.finish(project.as_ref(), &mut signals).await,
+        Ok(()) => job.finish(&mut signals).await,
         Err(error) => Err(error),
     };
+    if let (None, Some(words), RunStage::Ended { update, .. }) = (&project, words, job.once.stage())
+    {
+        unsent::notes(&words, update)
+            .iter()
+            .for_each(|it| output::note(it));
+    }
+    if job.pending.is_some() {
+        output::note("when the command has stopped, `allot project fetch` brings back its files");
+    }
     // Whatever the outcome, remove everything of this run from the cluster.
     if job.scheduler.framework().is_some() {
         let teardown = tokio::time::timeout(TEARDOWN_TIMEOUT, job.scheduler.teardown());
@@ -235,6 +250,8 @@ struct RunSession<'a> {
     n_failed_masters: usize,
     /// The last notice, so that it is not printed twice.
     last_notice: String,
+    project: Option<&'a SentProject>,
+    pending: Option<PendingRun>,
 }
 
 impl RunSession<'_> {
@@ -368,7 +385,20 @@ impl RunSession<'_> {
     }
 
     async fn send_calls(&mut self) -> anyhow::Result<()> {
-        for call in self.once.finish_turn(runtime::now()) {
+        let calls = self.once.finish_turn(runtime::now());
+        if let (Some(project), Some(agent), Some(framework)) =
+            (self.project, self.once.agent(), self.scheduler.framework())
+            && self.pending.as_ref().is_none_or(|it| it.agent != *agent)
+        {
+            self.pending.take().into_iter().for_each(PendingRun::forget);
+            let ids = (
+                agent.clone(),
+                framework.clone(),
+                self.once.task().id.clone(),
+            );
+            self.pending = Some(PendingRun::remember(ids, project));
+        }
+        for call in calls {
             let (call, extras) = call.into_parts();
             self.scheduler.handle().call_with(call, extras).await?;
         }
@@ -414,11 +444,7 @@ impl RunSession<'_> {
     }
 
     /// Copies the remaining output and the results, and returns the exit code.
-    async fn finish(
-        &mut self,
-        project: Option<&SentProject>,
-        signals: &mut RunSignals,
-    ) -> anyhow::Result<u8> {
+    async fn finish(&mut self, signals: &mut RunSignals) -> anyhow::Result<u8> {
         let RunStage::Ended { agent_url, update } = self.once.stage() else {
             return Ok(self.signalled.unwrap_or(INTERRUPTED));
         };
@@ -439,10 +465,9 @@ impl RunSession<'_> {
             Some(streams) => streams.finish(summary).await,
             None => Ok(()),
         };
-        let location = self.once.agent().zip(self.scheduler.framework());
-        if let Some((project, location)) = project.zip(location) {
+        if let Some(run) = self.pending.take() {
             tokio::select! {
-                fetched = crate::queue::results::of_run(self.ctx, project, location, &update) => fetched?,
+                fetched = crate::queue::results::of_run(self.ctx, run, &update) => fetched?,
                 code = signals.next() => return Ok(code),
             }
         }
@@ -483,6 +508,11 @@ fn exit_code(
         Some(Reason::MaxCompletionTimeReached) => timeout.as_str(),
         _ => update.message.as_deref().unwrap_or(state),
     };
+    if update.state == TaskState::TaskKilled && update.reason.is_none() {
+        output::note(
+            "the task was stopped by `allot task kill` or a drain of its agent; after a drain, `allot job run` would go on elsewhere",
+        );
+    }
     match (code, signal) {
         (Some(code), _) => {
             // The exit code needs no message, unless the agent adds a remark such as a full disk.

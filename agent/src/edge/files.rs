@@ -9,6 +9,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use allotment_client::guard::AuthContext;
 use allotment_containerizer::internal::has_unpacked_results;
 use allotment_containerizer::log_index::file_number;
 use allotment_containerizer::supervisor::sandbox::{CONTAINERS, TASKS};
@@ -19,7 +20,7 @@ use allotment_proto::allot::{
 };
 use allotment_proto::output_files;
 use allotment_proto::timed_logs::{self, LogStart};
-use allotment_security::Right;
+use allotment_security::{Right, accounts};
 use allotment_types::{AgentId, FrameworkId, TaskId};
 use futures_util::FutureExt as _;
 use nix::errno::Errno;
@@ -79,7 +80,16 @@ impl Sandbox for SandboxService {
         let (framework, task) = parse_task_ids(&request.framework_id, &request.task_id)?;
         let permit = auth
             .may(Right::Run, framework.as_str(), task.as_str())
-            .await?;
+            .await;
+        let permit = match permit {
+            // The master forgets a task's owner long before its results are deleted.
+            Err(_)
+                if request.path == RESULTS_FILE && self.is_own(&auth, &framework, &task).await =>
+            {
+                None
+            }
+            permit => Some(permit?),
+        };
         let unpacked = match request.path == RESULTS_FILE {
             true => self.with_unpacked_results(&framework, &task).await?,
             false => None,
@@ -121,7 +131,7 @@ impl Sandbox for SandboxService {
         tokio::spawn(async move {
             let read = tokio::select! {
                 read = read => read,
-                status = permit.is_over() => Err(status),
+                Some(status) = async { Some(permit?.is_over().await) } => Err(status),
             };
             if let Err(status) = read {
                 let _ = chunks.send(Err(status)).await;
@@ -165,6 +175,18 @@ impl SandboxService {
         found
             .await
             .map_err(|error| Status::internal(error.to_string()))?
+    }
+
+    /// Whether the task has run as the account that has the caller's name, and that it may use.
+    async fn is_own(&self, auth: &AuthContext, framework: &FrameworkId, task: &TaskId) -> bool {
+        let (Ok(caller), Ok(sandbox)) =
+            (auth.caller().await, self.sandbox_of(framework, task).await)
+        else {
+            return false;
+        };
+        let owner = spawn_blocking(move || accounts::user_name(sandbox.metadata().ok()?.uid()));
+        (owner.await.ok().flatten())
+            .is_some_and(|it| caller.name() == Some(&it) && caller.may_run_as(&it).is_ok())
     }
 
     /// A task's sandbox, if its results must be packed as they are sent.

@@ -10,7 +10,7 @@ use allotment_batch::internal::client::projects::upload;
 use allotment_projects::choice::{ProjectChoice, ProjectRequest};
 use allotment_projects::command::NamedPaths;
 use allotment_projects::format_size;
-use allotment_projects::internal::followed_links;
+use allotment_projects::internal::{followed_links, origin_of};
 use allotment_projects::omission::OmissionCause;
 use allotment_projects::selection::{ProjectError, Selection};
 use allotment_projects::snapshot::Snapshot;
@@ -118,20 +118,23 @@ pub(crate) fn choose(request: &ProjectRequest) -> anyhow::Result<ProjectChoice> 
     Ok(choice)
 }
 
-/// Reads the files that have changed since the last command in this project.
-pub(crate) fn take_snapshot(selection: Selection) -> anyhow::Result<Snapshot> {
-    let cache = std::env::var_os("XDG_CACHE_HOME")
-        .map(PathBuf::from)
-        .filter(|it| it.is_absolute());
-    let cache = cache.or_else(|| {
+/// A directory among the user's caches. It may not exist yet.
+pub(crate) fn cache_directory(name: &str) -> Option<PathBuf> {
+    let named = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
+    let in_home = || {
         Some(
             std::env::home_dir()
                 .filter(|it| it.is_dir())?
                 .join(".cache"),
         )
-    });
-    let cache = cache.map(|it| it.join("allotment/projects"));
-    Snapshot::take(selection, cache.as_deref()).map_err(usage)
+    };
+    let cache = named.filter(|it| it.is_absolute()).or_else(in_home)?;
+    Some(cache.join("allotment").join(name))
+}
+
+/// Reads the files that have changed since the last command in this project.
+pub(crate) fn take_snapshot(selection: Selection) -> anyhow::Result<Snapshot> {
+    Snapshot::take(selection, cache_directory("projects").as_deref()).map_err(usage)
 }
 
 /// A project that the queue has stored.
@@ -148,9 +151,14 @@ pub(crate) struct SentProject {
 }
 
 impl SentProject {
-    /// Whether its summary names something that was left out.
+    /// Whether the user has been told of something that was left out.
     pub(crate) fn has_omissions(&self) -> bool {
-        !group_omitted(&self.snapshot.omitted).is_empty()
+        let Snapshot {
+            manifest, omitted, ..
+        } = &self.snapshot;
+        !group_omitted(omitted).is_empty()
+            || repository(omitted).is_some()
+            || origin_of(manifest).is_some_and(|it| !it.is_whole)
     }
 }
 
@@ -224,6 +232,9 @@ fn summary(snapshot: &Snapshot, sent_len: u64) -> String {
         format_size(snapshot.manifest.total_len()),
         format_size(sent_len)
     );
+    if let Some(name) = repository(&snapshot.omitted) {
+        line += &format!(", without {name}");
+    }
     let omitted = group_omitted(&snapshot.omitted);
     for (n, (cause, name)) in omitted.iter().take(OMITTED_MAX).enumerate() {
         let separator = if n == 0 { "; left out" } else { "," };
@@ -236,6 +247,12 @@ fn summary(snapshot: &Snapshot, sent_len: u64) -> String {
         line += "; a line `!PATH` in .allotignore sends one";
     }
     line
+}
+
+/// The name of a version control directory, in which programs look for their revision.
+fn repository(omitted: &BTreeMap<PathBuf, OmissionCause>) -> Option<&'static str> {
+    let is_omitted = |name: &&str| omitted.keys().any(|it| it.ends_with(name));
+    [".git", ".hg", ".svn"].into_iter().find(is_omitted)
 }
 
 /// Names the omitted paths. Several with one cause share the name of their directory at the top, or

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::context::CliContext;
 use crate::output;
-use crate::queue::project::SentProject;
+use crate::queue::pending_runs::PendingRun;
 
 /// How long an agent may be away in the middle of a transfer.
 const OUTAGE_MAX: Duration = Duration::from_secs(120);
@@ -31,31 +31,24 @@ const PIECES_MAX: usize = 4;
 /// Delivers the results of an `allot run` that has ended with `update`.
 pub(crate) async fn of_run(
     ctx: &CliContext,
-    project: &SentProject,
-    (agent, framework): (&AgentId, &FrameworkId),
+    run: PendingRun,
     update: &Update,
 ) -> anyhow::Result<()> {
     let is_unchanged =
         update.sandbox.as_ref().map(ProjectResults::of) == Some(ProjectResults::Unchanged);
-    if update.exit.is_none() || is_unchanged {
-        return Ok(());
+    if update.exit.is_some()
+        && !is_unchanged
+        && let Err(error) = fetch(ctx, &run).await
+        && (update.sandbox.is_some() || !is_not_found(&error))
+    {
+        return Err(error.context(format!(
+            "cannot bring the files back to {}; the agent keeps them for `allot project fetch {}`",
+            run.root.display(),
+            run.task
+        )));
     }
-    let (task, root) = (&update.task, &project.snapshot.root);
-    let origin = ResultOrigin::new(format!("run{}", std::process::id()), project.submitted_ns);
-    let fetched = async {
-        let mut directory = ResultDirectory::new(&File::open(root)?)?;
-        directory.followed.clone_from(&project.followed);
-        fetch(ctx, (directory, origin), (agent, framework, task)).await
-    };
-    match fetched.await {
-        Err(error) if update.sandbox.is_none() && is_not_found(&error) => Ok(()),
-        fetched => fetched.map(drop).with_context(|| {
-            format!(
-                "cannot bring the files back to {}; the agent keeps them for `allot project fetch {task}`",
-                root.display()
-            )
-        }),
-    }
+    run.forget();
+    Ok(())
 }
 
 pub(crate) fn is_not_found(error: &anyhow::Error) -> bool {
@@ -63,17 +56,19 @@ pub(crate) fn is_not_found(error: &anyhow::Error) -> bool {
 }
 
 /// Delivers a task's results, and returns the number of files.
-pub(crate) async fn fetch(
-    ctx: &CliContext,
-    (mut directory, origin): (ResultDirectory, ResultOrigin),
-    (agent, framework, task): (&AgentId, &FrameworkId, &TaskId),
-) -> anyhow::Result<u64> {
+pub(crate) async fn fetch(ctx: &CliContext, run: &PendingRun) -> anyhow::Result<u64> {
+    let root =
+        File::open(&run.root).with_context(|| format!("cannot open {}", run.root.display()))?;
+    let mut directory = ResultDirectory::new(&root)?;
+    directory.followed.clone_from(&run.followed);
+    let number = run.task.as_str().rsplit('.').next().unwrap_or_default();
+    let origin = ResultOrigin::new(format!("run{number}"), run.submitted_ns);
     let (sender, pieces) = mpsc::channel(PIECES_MAX);
     let mut archive = PieceReader(pieces, Bytes::new());
     let delivery = tokio::task::spawn_blocking(move || directory.unpack(&mut archive, &origin));
     let downloaded = download(
         &Sandboxes::new(&ctx.masters)?,
-        (agent, framework, task),
+        (&run.agent, &run.framework, &run.task),
         sender,
     )
     .await;

@@ -130,6 +130,42 @@ class Commands(Cluster):
         _, said = self.sh(f"unshare --mount sh -ec '{script}'")
         self.assertEqual(self.sh(f"{said.split('`')[-2]} >&2; cat out")[0], "result\n")
 
+    def test_the_files_of_a_run_that_is_killed_can_be_fetched_once(self):
+        self.write("go.sh", "echo result > out; echo ready; exec sleep 600")
+        printed, said = self.sh("""allot run -- sh go.sh > ../printed & soon "grep ready ../printed"
+            if allot project fetch; then exit 1; fi; kill -9 $!; wait $! || :
+            allot project fetch >&2; cat out; rm out; soon "! allot task list | grep run-sh"
+            allot project fetch >&2; cat out; ! allot project fetch""")
+        self.assertEqual(printed, "result\nresult\n")
+        self.assertEqual(said.count("still runs"), 1, said)
+
+    def test_a_run_without_a_project_says_what_it_has_missed(self):
+        self.write("go.sh", "true")
+        self.assertIn("the command wrote made, but nothing comes back", self.sh("allot run -- touch made")[1])
+        self.assertIn(f"{self.top}/go.sh was not sent", self.sh("! allot run -- sh $PWD/go.sh")[1])
+        self.assertEqual(self.sh("allot run -- true; allot run --no-project -- touch made")[1], "")
+
+    def test_results_keep_their_times_and_their_links_lead_into_the_project(self):
+        self.write("go.sh", "mkdir d; touch -d @1000000000.5 d/a; ln -s $MESOS_SANDBOX/project/d/a d/b")
+        for command in ["allot run -- sh go.sh", "allot job run --wait -- sh go.sh", "allot map sh go.sh ::: 1"]:
+            printed, _ = self.sh(f"{command} >&2; stat -c %.1Y d/a; readlink d/b; rm -r d")
+            self.assertEqual(printed, "1000000000.5\n../d/a\n", command)
+
+    def test_behind_a_link_out_of_the_project_only_results_are_replaced(self):
+        self.write("../scratch/mine", "mine\n")
+        self.write("go.sh", "echo $1 > out/mine; echo $1 > out/new")
+        printed, said = self.sh("""ln -s ../scratch out; echo '!out' > .allotignore
+            allot run -- sh go.sh 1; allot map sh go.sh ::: 2; cat out/mine out/new""")
+        self.assertEqual(printed, "mine\n2\n")
+        self.assertEqual(said.count("out/mine stays, because it is outside the project"), 2, said)
+
+    def test_a_job_has_time_to_save_its_state_and_hears_of_a_kill(self):
+        self.write("go.sh", "trap 'sleep 6; echo saved > state; kill -9 $$' TERM; echo ready; sleep 600 & wait")
+        printed, said = self.sh("""id=$(submit -- sh go.sh); soon "allot logs $id | grep ready"
+            (allot job rm $id; allot job wait $id || :) >&2; cat state""")
+        self.assertEqual(printed, "saved\n")
+        self.assertIn("killed by SIGKILL, so a file that it was writing is incomplete", said)
+
     def test_damage_that_leaves_a_cached_files_times_is_repaired(self):
         self.write("data", "good")
         self.write("damage.py", """
@@ -178,6 +214,19 @@ class Executor(Cluster):
                     pool.submit(work, n).result()
                     with open("work.txt", "a") as file:
                         print(n + 1, file=file)
+            print(*Path("work.txt").read_text().split())
+            """)
+        self.assertEqual(printed, "0 1 2 3 4 5\n")
+
+    def test_a_log_that_the_caller_keeps_open_loses_no_line(self):
+        printed, _ = self.python("""
+            def work(n):
+                with open("work.txt", "a") as file:
+                    print(n, file=file)
+            with open("work.txt", "a") as file, Executor(1, cpus=0.1, mem=256) as pool:
+                for n in range(0, 6, 2):
+                    pool.submit(work, n).result()
+                    print(n + 1, file=file, flush=True)
             print(*Path("work.txt").read_text().split())
             """)
         self.assertEqual(printed, "0 1 2 3 4 5\n")
@@ -247,3 +296,27 @@ class Executor(Cluster):
                 print(dask.bag.read_text("out/*.txt").map(int).sum().compute())
             """)
         self.assertEqual(printed, "6\n")
+
+    def test_the_tasks_of_a_dask_cluster_see_current_files(self):
+        printed, _ = self.python("""
+            import dask, dask.dataframe as dd
+            from allotment.dask import AllotmentCluster
+            def write(name, text):
+                Path(name).write_text(text)
+                return name
+            with AllotmentCluster(2, cpus=0.1, mem="1g") as cluster, cluster.get_client() as client:
+                client.wait_for_workers(2)
+                for n in (1, 20):
+                    Path("in.csv").write_text("x\\n" + f"{n}\\n" * 100)
+                    dd.read_csv("in.csv", blocksize=50).to_csv(f"out{n}/*.csv", index=False)
+                    print(dd.read_csv(f"out{n}/*.csv").x.sum().compute())
+                first, second = client.nthreads()
+                for n in range(20):
+                    with dask.annotate(workers=first):
+                        written = dask.delayed(write)("passed", str(n))
+                    with dask.annotate(workers=second):
+                        read = dask.delayed(lambda it: Path(it).read_text())(written)
+                    assert read.compute(optimize_graph=False) == str(n)
+            print(list(Path().rglob("*~")))
+            """)
+        self.assertEqual(printed, "100\n2000\n[]\n")

@@ -78,6 +78,7 @@ pub(crate) mod delivery {
             ResultNote::Conflict(path, other)
             | ResultNote::Failed(path, other)
             | ResultNote::Hidden(path, other)
+            | ResultNote::Outside(path, other)
             | ResultNote::Blocked(path, other) => Some(DeliveryNote::Conflict(path, other)),
             ResultNote::NotDeleted(path) => Some(DeliveryNote::NotDeleted(path)),
             ResultNote::Skipped(path, cause) => Some(DeliveryNote::Skipped(path, cause)),

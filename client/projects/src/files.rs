@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io;
+use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
@@ -194,4 +194,49 @@ pub(crate) fn touch(file: &File) -> io::Result<()> {
         last_modification: now,
     };
     Ok(rustix::fs::futimens(file, &times)?)
+}
+
+/// Whether `directory` is `root` or lies below it, however it was reached.
+pub(crate) fn is_within(directory: &File, root: &File) -> bool {
+    let id = |file: &File| {
+        rustix::fs::fstat(file)
+            .ok()
+            .map(|it| (it.st_dev, it.st_ino))
+    };
+    let parent = |child: &File| {
+        let parent = open_entry(child, b"..", OFlags::PATH).ok();
+        parent.filter(|it| id(it) != id(child))
+    };
+    std::iter::successors(directory.try_clone().ok(), parent).any(|it| id(&it) == id(root))
+}
+
+/// Appends to the file `name` what the file `longer` has beyond it, and returns it. Unlike a rename,
+/// that keeps the later lines of a program that has it open. `None` if `longer` starts differently,
+/// or the file cannot be written, or has further names.
+pub(crate) fn extend(directory: &File, name: &[u8], longer: &[u8]) -> io::Result<Option<File>> {
+    const BLOCK_LEN: u64 = 64 << 10;
+    let flags = AtFlags::SYMLINK_NOFOLLOW;
+    let old = rustix::fs::statat(directory, name, flags)?;
+    let new = rustix::fs::statat(directory, longer, flags)?;
+    let is_file = |it: &Stat| FileType::from_raw_mode(it.st_mode).is_file();
+    if !is_file(&old) || !is_file(&new) || old.st_nlink != 1 || new.st_size <= old.st_size {
+        return Ok(None);
+    }
+    let Ok(mut file) = open_entry(directory, name, OFlags::RDWR | OFlags::APPEND) else {
+        return Ok(None);
+    };
+    let mut source = open_entry(directory, longer, OFlags::RDONLY)?;
+    let (mut left, mut blocks) = (old.st_size.unsigned_abs(), [Vec::new(), Vec::new()]);
+    while left > 0 {
+        let len = left.min(BLOCK_LEN);
+        for (from, block) in [&file, &source].into_iter().zip(&mut blocks) {
+            block.clear();
+            from.take(len).read_to_end(block)?;
+        }
+        if blocks[0] != blocks[1] {
+            return Ok(None);
+        }
+        left -= len;
+    }
+    io::copy(&mut source, &mut file).map(|_| Some(file))
 }

@@ -117,6 +117,7 @@ impl LiveProject {
 
     /// What has changed after a position of the log, each with its own position.
     pub fn changes(&mut self, after: u64) -> impl Iterator<Item = (u64, &[u8], &FileVersion)> {
+        self.observe();
         self.update();
         let logged = self.log.range(after.saturating_add(1)..);
         logged.filter_map(|(at, path)| Some((*at, &path[..], &self.entries.get(path)?.version)))
@@ -225,26 +226,56 @@ impl LiveProject {
                 let _deleted_since = selection.add_named(path);
             }
         }
-        let is_left_out = selection.is_whole
-            && scope != WHOLE
-            && !selection.entries.contains_key(scope)
-            && selection.root.join(top).exists();
-        if is_left_out {
-            let cause = selection.omitted.get(top).copied();
-            self.note_left_out(top, cause.unwrap_or(OmissionCause::Ignored));
+        if !selection.is_whole || scope == WHOLE || !selection.root.join(top).exists() {
+            return Ok(());
+        }
+        let mut left_out = std::mem::take(&mut selection.omitted);
+        if !selection.entries.contains_key(scope) {
+            left_out
+                .entry(top.to_owned())
+                .or_insert(OmissionCause::Ignored);
+        } else if (self.entries.get(scope)).is_some_and(|it| it.version.mode != 0) {
+            // What it lacks is no news, and its entries have events of their own.
+            left_out.clear();
+        }
+        // An ignored directory is sent empty, or with the results in it.
+        let first_missing = |path: PathBuf| {
+            let has = |it: &Path| selection.entries.contains_key(it.as_os_str().as_bytes());
+            if !has(&path) {
+                return Some(path);
+            }
+            let entries = selection.root.join(&path).read_dir().ok()?.flatten();
+            entries
+                .map(|it| path.join(it.file_name()))
+                .find(|it| !has(it))
+        };
+        let left_out =
+            (left_out.into_iter()).filter_map(|(path, cause)| Some((first_missing(path)?, cause)));
+        for (path, cause) in Vec::from_iter(left_out) {
+            self.note_left_out(&path, cause);
         }
         Ok(())
     }
 
     fn note_left_out(&mut self, path: &Path, cause: OmissionCause) {
+        // Editors and tools keep writing their hidden files.
         let is_hidden = path.iter().any(|it| it.as_bytes().starts_with(b"."));
-        if !is_hidden && self.left_out.len() < LEFT_OUT_MAX && self.left_out.insert(path.to_owned())
+        if is_hidden && cause != OmissionCause::Secret
+            || cause == OmissionCause::Internal
+            || self.left_out.len() > LEFT_OUT_MAX
+            || !self.left_out.insert(path.to_owned())
         {
-            let path = path.display();
-            self.notes.push(format!(
-                "{path} has changed, but is left out ({cause}); to send it, add `!/{path}` to .allotignore"
-            ));
+            return;
         }
+        let path = path.display();
+        self.notes.push(match self.left_out.len() > LEFT_OUT_MAX {
+            true => format!(
+                "{path} has changed, but is left out; further such files get no note, and `allot project show` lists them"
+            ),
+            false => format!(
+                "{path} has changed, but is left out ({cause}); to send it, add `!/{path}` to .allotignore"
+            ),
+        });
     }
 
     /// Logs what differs between the selection and what the workers have.

@@ -18,6 +18,8 @@ pub enum ResultNote {
     Hidden(PathBuf, PathBuf),
     #[error("{} is saved as {}, because you have a file or a link in the place of one of its directories", .0.display(), .1.display())]
     Blocked(PathBuf, PathBuf),
+    #[error("{} stays, because it is outside the project, behind a link; the command's version is {}", .0.display(), .1.display())]
+    Outside(PathBuf, PathBuf),
     #[error("the earlier result {} is replaced{}, and stays in {} for {KEPT_DAYS} days", path.display(), with_others(*n_others), directory.display())]
     Replaced {
         path: PathBuf,

@@ -13,6 +13,7 @@ use crate::files::{self, as_path};
 use crate::manifest::{Manifest, ManifestEntry};
 use crate::omission::OmissionCause;
 use crate::origin::ProjectOrigin;
+use crate::task::PROJECT_DIRECTORY;
 
 /// The sandbox file that gives a worker its [`ProjectPlace`].
 pub const PLACE_FILE: &str = ".allot.place";
@@ -55,6 +56,29 @@ pub struct ProjectPlace {
 /// Where a snapshot comes from, unless its client is of an earlier release.
 pub fn origin_of(manifest: &Manifest) -> Option<ProjectOrigin> {
     manifest.origin()
+}
+
+/// The target of the link at `path`. It becomes relative if it leads into a copy by the path of
+/// its sandbox, which the user does not have.
+pub(crate) fn portable_target(path: &[u8], target: &[u8]) -> Vec<u8> {
+    let names = Vec::from_iter(files::names(target));
+    let is_copy = |name: &[u8]| name == PROJECT_DIRECTORY.as_bytes() || name.starts_with(b"work-");
+    let below = match names[..] {
+        [b"", b"mnt", b"mesos", b"sandbox", copy, ..] => is_copy(copy).then_some(5),
+        _ => (names.windows(5))
+            .position(|it| matches!(it, [b"executors", _, b"runs", _, copy] if is_copy(copy)))
+            .map(|at| at + 5),
+    };
+    let Some(below) = below.filter(|_| target.starts_with(b"/")) else {
+        return target.to_owned();
+    };
+    let upwards = files::ancestors(path).map(|_| &b".."[..]);
+    let relative = Vec::from_iter(upwards.chain(names[below..].iter().copied())).join(&b'/');
+    if relative.is_empty() {
+        b".".to_vec()
+    } else {
+        relative
+    }
 }
 
 /// Notes which directories of a snapshot lack something that the user has.

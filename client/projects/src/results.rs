@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io::{self, Read, Write as _};
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, RenameFlags, renameat_with};
 use rustix::io::Errno;
@@ -18,7 +19,7 @@ use crate::digest::read_chunks;
 use crate::files::{self, FileStamp, as_path};
 use crate::notes::{ResultNote, ResultReport};
 use crate::omission::{self, OmissionCause, TEMPORARY_PREFIX};
-use crate::{replaced, result_mark};
+use crate::{place, replaced, result_mark};
 
 /// Makes the last check and the rename of a file one step among this process's deliveries. There
 /// are many locks, so that a hung file server stops few other users.
@@ -261,6 +262,8 @@ impl ResultDelivery<'_> {
         let draft = self.draft.clone();
         let remove_draft = || rustix::fs::unlinkat(&directory, &*draft, AtFlags::empty());
         let first = usize::from(guarded == Some(files::names(&header.path).count() - 1));
+        let is_outside = (path.ancestors()).any(|it| self.directory.followed.contains(it))
+            && !files::is_within(&directory, &self.directory.root);
         let written = match self.write_draft(&directory, header, data) {
             // A crash has left it.
             Err(error)
@@ -273,7 +276,7 @@ impl ResultDelivery<'_> {
         let placed = written.and_then(|contents| {
             self.place(
                 (&directory, &directory_path),
-                (name, first),
+                (name, first, is_outside),
                 header,
                 &contents,
             )
@@ -285,6 +288,7 @@ impl ResultDelivery<'_> {
                 Some(_) => ResultNote::Hidden,
                 None if directory_path != parent => ResultNote::Blocked,
                 None if self.is_of_failure => ResultNote::Failed,
+                None if is_outside => ResultNote::Outside,
                 None => ResultNote::Conflict,
             };
             self.report.note(note(path, as_path(&placed).to_owned()));
@@ -341,8 +345,9 @@ impl ResultDelivery<'_> {
         data: &mut dyn Read,
     ) -> io::Result<Vec<u8>> {
         if FileType::from_raw_mode(header.mode).is_symlink() {
-            rustix::fs::symlinkat(&*header.target, directory, &*self.draft)?;
-            return Ok(header.target.clone());
+            let target = place::portable_target(&header.path, &header.target);
+            rustix::fs::symlinkat(&*target, directory, &*self.draft)?;
+            return Ok(target);
         }
         let mut file = files::create_entry(directory, &self.draft, header.mode | 0o400)?;
         if !std::mem::replace(&mut self.directory.has_expired, true) {
@@ -353,23 +358,33 @@ impl ResultDelivery<'_> {
             self.report.len += chunk.len() as u64;
             file.write_all(chunk)
         })?;
-        result_mark::write(&file, self.origin, &contents);
+        self.complete(&file, header, &contents).map(|()| contents)
+    }
+
+    /// Gives a file that has all its data the attributes of a result.
+    fn complete(&self, file: &File, header: &ResultHeader, contents: &[u8]) -> io::Result<()> {
+        result_mark::write(file, self.origin, contents);
         if header.base.is_some() {
             // The umask is for new files. A file system without permissions rejects this.
-            let _ = rustix::fs::fchmod(&file, files::permissions(header.mode | 0o400));
+            let _ = rustix::fs::fchmod(file, files::permissions(header.mode | 0o400));
         }
-        if self.directory.is_durable {
-            file.sync_all()?;
+        // Programs look for their newest file. The agent's clock may be ahead.
+        if (1..FileStamp::of(file)?.modified_ns).contains(&header.modified_ns) {
+            let time = UNIX_EPOCH + Duration::from_nanos(header.modified_ns.unsigned_abs());
+            let _of_another_user = file.set_modified(time);
         }
-        Ok(contents)
+        match self.directory.is_durable {
+            true => file.sync_all(),
+            false => Ok(()),
+        }
     }
 
     /// Renames the draft to the first version of `name` that loses nothing, and returns that. The
-    /// versions before `first` are not tried.
+    /// versions before `first` are not tried. Outside the project, only results are replaced.
     fn place(
         &mut self,
         (directory, directory_path): (&File, &[u8]),
-        (name, first): (&[u8], usize),
+        (name, first, is_outside): (&[u8], usize, bool),
         header: &ResultHeader,
         contents: &[u8],
     ) -> io::Result<Vec<u8>> {
@@ -381,17 +396,15 @@ impl ResultDelivery<'_> {
                 let stamp = FileStamp::at(directory, &name)?;
                 let placement = stamp.map_or(Placement::Replace, |stamp| {
                     let mut existing = ExistingFile::read(directory, &name, stamp);
-                    if self.directory.shares_results && existing.contents == header.base {
+                    let base = (header.base.as_deref())
+                        .filter(|_| n == 0 && (!is_outside || existing.origin.is_some()));
+                    if self.directory.shares_results && existing.contents.as_deref() == base {
                         existing.origin = None;
                     }
                     let is_kept = self.is_of_failure && n == 0;
                     match is_kept && existing.contents.as_deref() != Some(contents) {
                         true => Placement::NextName,
-                        false => existing.placement(
-                            origin,
-                            header.base.as_deref().filter(|_| n == 0),
-                            contents,
-                        ),
+                        false => existing.placement(origin, base, contents),
                     }
                 });
                 match placement {
@@ -404,6 +417,12 @@ impl ResultDelivery<'_> {
                     continue;
                 }
                 let keeps_earlier = placement == Placement::KeepEarlier;
+                if stamp.is_some()
+                    && !keeps_earlier
+                    && let Some(file) = files::extend(directory, &name, &self.draft)?
+                {
+                    return self.complete(&file, header, contents).map(|()| name);
+                }
                 // That fails behind a link or a mount, where both versions then stay side by side.
                 if keeps_earlier && self.keep(directory, directory_path, &name).is_err() {
                     break;

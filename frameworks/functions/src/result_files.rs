@@ -113,7 +113,7 @@ impl ResultFiles {
                     target: file.contents.to_vec(),
                     base: file.base.clone(),
                     skipped: file.skipped.clone(),
-                    ..ResultHeader::default()
+                    modified_ns: file.modified_ns.unwrap_or_default(),
                 };
                 delivery.add(&header, &mut FileData(&mut records, Bytes::new()))?;
             } else if !record.stdout.is_empty() || !record.stderr.is_empty() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use allotment_projects::task::{
     GRANT_VARIABLE, MANIFEST_FILE, PROJECT_DIRECTORY, ProjectGrant, RESULTS_FILE,
 };
-use allotment_proto::allot::{SandboxFile, SandboxSummary};
+use allotment_proto::allot::{SandboxFile, SandboxSummary, TaskExit};
 use tokio::task::spawn_blocking;
 
 use super::ContainerEventSender;
@@ -116,7 +116,7 @@ pub(super) async fn report_exit(
     let collect = move || {
         if let ContainerOutcome::Lost { .. } | ContainerOutcome::Restarted { .. } = outcome {
             projects.abandon(&sandbox);
-        } else if let Err(error) = projects.collect(&sandbox) {
+        } else if let Err(error) = projects.collect(&sandbox, remark_on(&outcome)) {
             tracing::warn!(%container, %error, "cannot collect the results of a project");
         }
         let sandbox = summarize(&sandbox);
@@ -128,6 +128,25 @@ pub(super) async fn report_exit(
     };
     if let Ok(event) = spawn_blocking(collect).await {
         inputs.send(event).await;
+    }
+}
+
+/// Warns of a command that may have been stopped while it saved its state. A limit has its own message.
+const fn remark_on(outcome: &ContainerOutcome) -> Option<&'static str> {
+    match outcome {
+        ContainerOutcome::Exited {
+            exit:
+                TaskExit {
+                    signal: Some(nix::libc::SIGKILL),
+                    ..
+                },
+            out_of_memory: None,
+            disk_exceeded: None,
+            ..
+        } => Some(
+            "the command was killed by SIGKILL, so a file that it was writing is incomplete; save its state at intervals, or sooner after SIGTERM",
+        ),
+        _ => None,
     }
 }
 

@@ -36,6 +36,8 @@ DATA = 17
 """A part of the pickled result. An empty one discards the parts before it."""
 SUBMITTED = 18
 """The calls from this index on need the caller's files as they are now."""
+EXCHANGE = 20
+"""A running call sends its files, and with a 1 also fetches the caller's. The answer is 1 if it has sent any."""
 
 RETURNED, RAISED, NOT_INITIALIZED = range(3)
 """How a call has ended."""

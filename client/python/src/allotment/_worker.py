@@ -24,6 +24,9 @@ _PLAIN_TYPES = (type(None), bool, int, float, str, bytes)
 
 
 class Worker:
+    current: Worker
+    """The worker of this process."""
+
     def __init__(self, settings: dict[str, Any]) -> None:
         self._link = RecordSocket(socket.socket(fileno=os.dup(0)))
         with open(os.devnull) as nothing:
@@ -37,6 +40,17 @@ class Worker:
         self._unsent = bytearray()
         self._generation = 0
         self._sources = ImportedSources()
+        Worker.current = self
+
+    @property
+    def exchanges_files(self) -> bool:
+        """Whether it has a copy of the caller's files, and its agent can update that during a call."""
+        return bool(self._settings.get("exchanges_files"))
+
+    def exchange_files(self, is_behind: bool) -> bool:
+        """Send the running call's finished files, and return whether there were any. One thread at a time may."""
+        self._link.send(record(records.EXCHANGE, bytes([is_behind])))
+        return self._link.receive(records.EXCHANGE) == b"\1"
 
     def serve(self) -> None:
         faulthandler.enable()

@@ -24,7 +24,8 @@ from distributed.deploy.cluster import Cluster
 from distributed.deploy.spec import ProcessInterface
 from distributed.utils import get_ip
 
-from . import must_make_way
+from . import _worker, must_make_way
+from ._dask_files import ExchangingThreads, FileNotices
 from ._errors import ClusterError, WorkerLostError
 from ._executor import Executor
 
@@ -38,7 +39,13 @@ async def _serve(scheduler: str, options: dict[str, Any]) -> None:
     async with rpc(scheduler, connection_args=options["security"].get_connection_args("worker")) as calls:
         if not await calls.allotment_claim(name=options["name"]):
             return
-    async with Worker(scheduler, **{"local_directory": os.environ["MESOS_SANDBOX"], **options}) as worker:
+    threads = ExchangingThreads(options["nthreads"])
+    defaults: dict[str, Any] = {"local_directory": os.environ["MESOS_SANDBOX"]}
+    if _worker.Worker.current.exchanges_files:
+        defaults["executor"] = threads
+    worker = Worker(scheduler, **{**defaults, **options})
+    threads.attach(worker)
+    async with worker:
         while worker.status not in (Status.closed, Status.failed):
             if must_make_way():
                 await worker.close_gracefully(reason="allotment-make-way")
@@ -146,6 +153,7 @@ class AllotmentCluster(SpecCluster):
     async def _start(self) -> None:
         await super()._start()
         self.scheduler.handlers["allotment_claim"] = self._claim
+        self.scheduler.add_plugin(FileNotices(self.scheduler))
 
     async def _claim(self, name: str) -> bool:
         await self._remove_worker(name)

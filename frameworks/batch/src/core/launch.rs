@@ -13,7 +13,7 @@ use super::job::{file_transfer, text_attribute};
 use super::output_transfer::is_inside_sandbox;
 use super::sharing::{DirectFileAccess, is_proxy};
 use super::{chirp, container, plugins, shell, startup};
-use crate::internal::job_options;
+use crate::internal::job_options::{self, slurm::KILL_WAIT};
 
 /// The executable's name in the sandbox if its own name is taken.
 pub(super) const EXECUTABLE: &str = "condor_exec.exe";
@@ -244,6 +244,8 @@ pub(super) fn build(
         env,
         uris,
         user,
+        // Saving a model takes longer than the agent's default.
+        kill_grace: crate::internal::project::is_in(spec).then_some(KILL_WAIT),
         ..task
     }
 }

@@ -428,6 +428,7 @@ impl QueueCore {
                 };
                 let fix = match errno.cast_signed() {
                     nix::libc::ENOENT => "create its directory",
+                    nix::libc::ENOSPC | nix::libc::EDQUOT => "free some space there",
                     _ => "make it writable",
                 };
                 if self.has_returned_results(key) {

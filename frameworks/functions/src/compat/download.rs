@@ -61,6 +61,7 @@ impl Downloads {
             .extend(notes.into_iter().filter_map(|note| match note {
                 ResultNote::Conflict(path, other)
                 | ResultNote::Hidden(path, other)
+                | ResultNote::Outside(path, other)
                 | ResultNote::Blocked(path, other) => Some(DownloadNote::Conflict(path, other)),
                 ResultNote::Failed(path, other) => Some(DownloadNote::Failed(path, other)),
                 ResultNote::NotDeleted(path) => Some(DownloadNote::NotDeleted(path)),

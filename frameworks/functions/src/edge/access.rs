@@ -91,6 +91,15 @@ impl FunctionsApiCall {
         Ok(function)
     }
 
+    /// Like [`Self::find`] for `run`, but an operator also gets another user's map or executor.
+    pub(super) async fn find_to_operate(&self, name: &str) -> Result<Arc<StoredFunction>, Failure> {
+        let function = self.find_in_role(name, Right::Run).await?;
+        if self.may(Right::Operate, function.role()).is_err() {
+            self.check_owner(&function)?;
+        }
+        Ok(function)
+    }
+
     fn check_owner(&self, function: &StoredFunction) -> Result<(), Failure> {
         if !function.is_closed_to(&self.caller) {
             return Ok(());
@@ -121,11 +130,10 @@ impl FunctionsApiCall {
         name: &str,
         action: FunctionAction,
     ) -> Result<CallOutcome, Failure> {
-        let function = self.find_in_role(name, Right::Run).await?;
-        let may_operate = self.may(Right::Operate, function.role()).is_ok();
-        if !(matches!(action, FunctionAction::Remove) && may_operate) {
-            self.check_owner(&function)?;
-        }
+        let function = match action {
+            FunctionAction::Remove => self.find_to_operate(name).await?,
+            _ => self.find(name, Right::Run).await?,
+        };
         self.leader
             .handle
             .ask(FunctionsRequest::On(function, action))

@@ -161,7 +161,7 @@ async fn logs(
     Path(name): Path<String>,
     Query(query): Query<LogsAfterQuery>,
 ) -> Result<Json<LogPage>, Failure> {
-    let function = visit.find(&name, Right::Run).await?;
+    let function = visit.find_to_operate(&name).await?;
     let chunks = visit.leader.state.logs.after(function.id, query.after);
     Ok(Json(LogPage {
         text: chunks.iter().map(|chunk| &*chunk.text).collect(),

@@ -29,6 +29,7 @@ pub(crate) const EXITING: u8 = 15;
 pub(crate) const DONE: u8 = 16;
 pub(crate) const SUBMITTED: u8 = 18;
 pub(crate) const NEED_FILES: u8 = 19;
+pub(crate) const EXCHANGE: u8 = 20;
 
 const HEADER_LEN: usize = 5;
 const READ_LEN: usize = 64 * 1024;

@@ -64,6 +64,8 @@ pub(super) struct Workspace {
     watcher: Option<DirectoryWatcher>,
     /// The paths that the last command has touched, if its changes have been listed.
     touched: Option<Vec<PathBuf>>,
+    /// The changed files that were still being written.
+    postponed: Vec<PathBuf>,
 }
 
 impl Workspace {
@@ -132,10 +134,31 @@ impl Workspace {
         (self.tree).repeat_while_open((&root, open), path, version, data)
     }
 
-    /// What has changed since the last time. The first time, that is everything.
-    pub(super) fn keep_changes(&mut self) -> io::Result<Vec<(JobFile, ResultHeader)>> {
+    /// What has changed since the last time. The first time, that is everything. The files whose
+    /// inodes `unfinished` returns wait for a later time.
+    pub(super) fn keep_changes(
+        &mut self,
+        unfinished: impl FnOnce() -> BTreeSet<u64>,
+    ) -> io::Result<Vec<(JobFile, ResultHeader)>> {
         let is_first = self.touched.is_none();
-        let changes = self.changes(&[])?;
+        let mut changes = self.changes(&[])?;
+        let unfinished = if changes.is_empty() {
+            BTreeSet::new()
+        } else {
+            unfinished()
+        };
+        let is_unfinished = |(_, change): &mut (JobFile, ResultHeader)| {
+            let metadata = || {
+                self.directory
+                    .join(as_path(&change.path))
+                    .symlink_metadata()
+            };
+            !unfinished.is_empty() && metadata().is_ok_and(|it| unfinished.contains(&it.ino()))
+        };
+        let postponed = changes.extract_if(.., is_unfinished);
+        self.postponed = postponed
+            .map(|(_, it)| as_path(&it.path).to_owned())
+            .collect();
         if is_first {
             self.watcher = DirectoryWatcher::new();
             self.begin()?;
@@ -337,8 +360,11 @@ impl Workspace {
         &mut self,
         patterns: &[Vec<u8>],
     ) -> io::Result<Vec<(JobFile, ResultHeader)>> {
-        let touched = (self.watcher.as_mut())
+        let mut touched = (self.watcher.as_mut())
             .map_or_else(|| vec![PathBuf::new()], DirectoryWatcher::take_touched);
+        touched.append(&mut self.postponed);
+        touched.sort();
+        touched.dedup_by(|later, earlier| later.starts_with(earlier));
         let scopes = Vec::from_iter(touched.iter().map(|it| bytes(it)));
         let changes = self.tree.changes(&File::open(&self.directory)?, &scopes)?;
         self.touched = Some(touched);
@@ -368,6 +394,7 @@ impl Workspace {
                     path: name.into_os_string().into_vec(),
                     mode: change.mode,
                     contents: change.target.clone().into(),
+                    modified_ns: Some(change.modified_ns),
                     base: match change.base.clone() {
                         None if change.mode != 0 => self.base(&change.path)?,
                         base => base,

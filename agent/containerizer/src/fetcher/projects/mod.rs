@@ -196,7 +196,7 @@ impl Projects {
 
     /// Writes the results of a task that has ended, and takes back its checkout. After an error the
     /// files and the manifest stay in the sandbox. Blocks.
-    pub(crate) fn collect(&self, sandbox: &Path) -> io::Result<()> {
+    pub(crate) fn collect(&self, sandbox: &Path, remark: Option<&str>) -> io::Result<()> {
         let lent = self.lent().remove(sandbox);
         let (root, directory) = (
             open_in(sandbox, PROJECT_DIRECTORY, libc::O_DIRECTORY)?,
@@ -213,6 +213,7 @@ impl Projects {
             ),
         };
         if has_results {
+            place.remarks.extend(remark.map(str::to_owned));
             as_user(user.as_ref(), || {
                 let remarks = place.take_remarks(&directory, &root);
                 results::write_results(&mut checkout, &root, &directory, remarks)

@@ -61,6 +61,8 @@ enum Obstacle {
     NoNamespace,
     #[error("the system or the sandbox needs that path")]
     Reserved,
+    #[error("that would hide its own directory of that name")]
+    Occupied,
     #[error("that would hide its Python environment there")]
     HasEnvironment,
     #[error("{} is automounted, or has more than {ENTRIES_MAX} entries", .0.display())]
@@ -89,12 +91,12 @@ pub(super) fn prepare(
             return Some(placement);
         }
         None | Some((_, Err(Obstacle::NotNeeded))) => {}
-        Some((origin, Err(obstacle))) => place.remarks.extend(origin.is_whole.then(|| {
-            format!(
-                "absolute paths below {} do not reach the project, because the agent cannot mount it there ({obstacle}); use relative ones",
-                origin.path().display()
-            )
-        })),
+        // The user of a shared directory such as `/tmp` expects each machine to have its own.
+        Some((origin, Err(Obstacle::Reserved))) if !origin.is_whole => {}
+        Some((origin, Err(obstacle))) => place.remarks.push(format!(
+            "absolute paths below {} do not reach the project, because the agent cannot mount it there ({obstacle}); use relative ones",
+            origin.path().display()
+        )),
     }
     place.add_sandbox();
     None
@@ -144,9 +146,8 @@ fn try_prepare(
                 replacement: None,
             });
         }
-        _ if origin.is_here() || !origin.is_whole && path.exists() => {
-            return Err(Obstacle::NotNeeded);
-        }
+        _ if origin.is_here() => return Err(Obstacle::NotNeeded),
+        _ if !origin.is_whole && path.exists() => return Err(Obstacle::Occupied),
         TaskRoot::Shared => return Err(Obstacle::NoNamespace),
         TaskRoot::Host { .. } => placement.mount = Some(prepare_on_host(path, sandbox, place)?),
     }

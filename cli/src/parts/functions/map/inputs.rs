@@ -302,8 +302,14 @@ impl MapInputs {
         };
         // The archive has the named files in any case, and says which ones it lacks.
         (request.has_own_files, request.named.outside) = (true, None);
-        let current = request.current.clone();
+        let (current, is_unnamed) = (request.current.clone(), request.named.paths.is_empty());
         let sent = project::send(ctx, Some(request)).await?;
+        if sent.is_none() && !is_unnamed {
+            output::note(&format!(
+                "the workers get only the named files, and what they write by an absolute path below {} does not come back",
+                current.display()
+            ));
+        }
         if let Some(SentProject { snapshot, .. }) = &sent
             && let Ok(start) = current.strip_prefix(&snapshot.root)
         {

@@ -66,6 +66,7 @@ pub(super) struct MapResults {
     halted: Option<(MapFlow, u8)>,
     is_ordered: bool,
     replays: bool,
+    returns_files: bool,
     /// If the first result cannot start, no other can.
     checks_start: bool,
     /// By number. `None` was printed by an earlier run.
@@ -113,6 +114,7 @@ impl MapResults {
             halted: None,
             is_ordered: !args.unordered,
             replays: args.replay,
+            returns_files: !args.is_function() && !args.shared,
             checks_start: inputs
                 .command
                 .as_ref()
@@ -332,7 +334,12 @@ impl MapResults {
         }
         match end {
             MapEnd::Failed(error) => return Err(error),
-            MapEnd::Interrupted => return Ok(ExitCode::from(super::INTERRUPTED)),
+            MapEnd::Interrupted => {
+                if self.returns_files {
+                    output::note("the files of unfinished commands do not come back");
+                }
+                return Ok(ExitCode::from(super::INTERRUPTED));
+            }
             MapEnd::Complete => printed?,
         }
         let (n_failed, n_all) = (self.n_failed, self.n_failed + self.n_succeeded);

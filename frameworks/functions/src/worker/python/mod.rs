@@ -5,6 +5,7 @@
 mod setup;
 mod sync;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::process::{ExitStatus, Stdio};
@@ -111,7 +112,7 @@ impl PythonProcess {
         self.await_start().await?;
         // This follows the start, because building an environment can leave files in the project.
         if let Some(workspace) = &mut self.copy {
-            workspace.keep_changes()?;
+            workspace.keep_changes(BTreeSet::new)?;
         }
         let calls = Arc::clone(&self.calls);
         loop {
@@ -256,6 +257,10 @@ impl PythonProcess {
                     record::put(&mut self.unsent, record::NEED, request.insert(data));
                     self.flush(call).await;
                 }
+                PythonEvent::Record(record::EXCHANGE, data) => {
+                    let has_sent = self.exchange_files(call, *data == [1]).await?;
+                    self.write(record::EXCHANGE, &[has_sent.into()]).await;
+                }
                 PythonEvent::Record(kind, data) => record::put(&mut self.unsent, kind, &data),
                 PythonEvent::Output => wake = wake.min(Instant::now() + OUTPUT_DELAY),
                 PythonEvent::Exited(status) => {
@@ -283,7 +288,7 @@ impl PythonProcess {
     async fn finish(&mut self, call: &CurrentCall, result: &[u8]) {
         self.drain_output();
         let mut outcome = CallOutcome::default();
-        if let Err(error) = self.send_files(call).await {
+        if let Err(error) = self.send_files(call, false).await {
             self.flush(call).await;
             outcome = CallOutcome::error("Command.LostOutput", &error.to_string());
         } else {
@@ -293,17 +298,23 @@ impl PythonProcess {
         self.calls.respond(&call.id, outcome);
     }
 
-    async fn send_files(&mut self, call: &CurrentCall) -> io::Result<()> {
+    /// Returns whether there were any. While a call `is_running`, its open files stay.
+    async fn send_files(&mut self, call: &CurrentCall, is_running: bool) -> io::Result<bool> {
         if call.started >= self.next_remarks || self.calls.lock().queue.is_empty() {
             self.next_remarks = call.started + REMARK_INTERVAL;
             for remark in self.copy.iter_mut().flat_map(Workspace::take_remarks) {
                 record::put(&mut self.unsent, record::NOTE, remark.as_bytes());
             }
         }
-        let files = self.copy.as_mut().map(Workspace::keep_changes);
+        let open = || {
+            is_running
+                .then(|| self.group.written_inodes())
+                .unwrap_or_default()
+        };
+        let files = self.copy.as_mut().map(|it| it.keep_changes(open));
         let files = files.transpose()?.unwrap_or_default();
         if files.is_empty() {
-            return Ok(());
+            return Ok(false);
         }
         for file in files {
             let opened = self.copy.as_ref().map(|it| it.open(file)).transpose()?;
@@ -322,6 +333,6 @@ impl PythonProcess {
             record::FILES_END,
             &self.number.to_be_bytes(),
         );
-        Ok(())
+        Ok(true)
     }
 }

@@ -92,6 +92,7 @@ pub(super) fn command(program: &WorkerProgram) -> io::Result<(Command, Option<Wo
         "version": origin.version,
         "has_own_packages": has_own_packages,
         "copy": copy.as_ref().map(Workspace::top),
+        "exchanges_files": copy.is_some(),
         "objects": Path::new(&cache).join(objects),
     });
     command

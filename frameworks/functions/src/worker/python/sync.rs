@@ -62,11 +62,31 @@ impl PythonProcess {
         let payload = [&[HAS_FILES], rest].concat();
         let generation = rest.try_get_u64()?;
         if self.copy.is_some() && generation > self.sync.generation {
-            let (changes, position) = self.fetch_changes(call).await?;
-            self.apply(call, changes).await?;
-            (self.sync.generation, self.sync.position) = (generation, position);
+            self.catch_up(call).await?;
+            self.sync.generation = generation;
         }
         Ok(payload.into())
+    }
+
+    /// Sends the finished files of a running call, and returns whether there were any. The reply
+    /// that follows them shows that they have arrived.
+    pub(super) async fn exchange_files(
+        &mut self,
+        call: &CurrentCall,
+        is_behind: bool,
+    ) -> io::Result<bool> {
+        let has_sent = self.send_files(call, true).await?;
+        if has_sent || is_behind {
+            self.catch_up(call).await?;
+        }
+        Ok(has_sent)
+    }
+
+    async fn catch_up(&mut self, call: &CurrentCall) -> io::Result<()> {
+        let (changes, position) = self.fetch_changes(call).await?;
+        self.apply(call, changes).await?;
+        self.sync.position = position;
+        Ok(())
     }
 
     async fn ask(

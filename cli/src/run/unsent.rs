@@ -1,0 +1,52 @@
+//! Says what a run has missed because no project went with it.
+
+use std::path::Path;
+
+use allotment_framework_sdk::Update;
+use allotment_framework_sdk::api::TaskState;
+use allotment_projects::command::mentioned;
+
+/// The notes for a command with these words that has ended.
+pub(super) fn notes(words: &[String], update: &Update) -> Vec<String> {
+    let mut notes = Vec::new();
+    let is_own = |name: &str| {
+        [".", "stdout.", "stderr."]
+            .iter()
+            .any(|it| name.starts_with(it))
+    };
+    let files = update.sandbox.iter().flat_map(|it| &it.files);
+    let mut written = files
+        .filter(|it| !is_own(&it.name))
+        .map(|it| it.name.as_str());
+    let has_directories = update.sandbox.as_ref().is_some_and(|it| it.truncated);
+    if let Some(name) = written
+        .next()
+        .or_else(|| has_directories.then_some("a directory"))
+    {
+        let others = if written.next().is_some() {
+            " and other files"
+        } else {
+            ""
+        };
+        notes.push(format!(
+            "the command wrote {name}{others}, but nothing comes back without a project; pass `--project .`"
+        ));
+    }
+    if update.state == TaskState::TaskFailed
+        && let Some(path) = absolute_file_here(words)
+    {
+        notes.push(format!(
+            "{path} was not sent, because its path is absolute; if the agent lacks it, pass `--project .`"
+        ));
+    }
+    notes
+}
+
+fn absolute_file_here(words: &[String]) -> Option<String> {
+    let current = std::env::current_dir()
+        .ok()
+        .filter(|it| it.parent().is_some())?;
+    let words = Vec::from_iter(words.iter().map(|it| it.clone().into_bytes()));
+    let mut texts = mentioned(&words).into_iter().flat_map(String::from_utf8);
+    texts.find(|it| Path::new(it).starts_with(&current) && Path::new(it).is_file())
+}
