@@ -390,14 +390,16 @@ impl ResultDelivery<'_> {
     ) -> io::Result<Vec<u8>> {
         let lock = &RENAMES[crc32fast::hash(&header.path) as usize % RENAMES.len()];
         let origin = self.origin;
+        // The command has seen nothing in a directory that stands in for its own.
+        let is_wanted = directory_path == files::split(&header.path).0;
+        let base = header.base.as_deref().filter(|_| is_wanted);
         for (n, name) in origin.versions_of(name).enumerate().skip(first) {
             // The second attempt sees what another job has just delivered, which may be the same.
             for _ in 0..2 {
                 let stamp = FileStamp::at(directory, &name)?;
                 let placement = stamp.map_or(Placement::Replace, |stamp| {
                     let mut existing = ExistingFile::read(directory, &name, stamp);
-                    let base = (header.base.as_deref())
-                        .filter(|_| n == 0 && (!is_outside || existing.origin.is_some()));
+                    let base = base.filter(|_| n == 0 && (!is_outside || existing.origin.is_some()));
                     if self.directory.shares_results && existing.contents.as_deref() == base {
                         existing.origin = None;
                     }

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
@@ -424,4 +424,36 @@ fn removing_a_user_permanently_ends_every_stream_and_is_audited() {
         fs::metadata(file).unwrap().permissions().mode() & 0o777,
         0o600
     );
+}
+
+#[test]
+#[ignore = "needs root"]
+fn only_its_user_can_fetch_the_files_of_a_run_that_the_master_has_forgotten() {
+    const TEAMMATE: &str = "bin";
+    let mut site = TeamsTestCluster::start();
+    site.add_member("alpha", TEAMMATE);
+    let script = "echo result > out; echo done; exec sleep 1000";
+    let words = ["run", "--project=.", "--cpus=0.1", "--", "sh", "-c", script];
+    let mut client = site.command(OWNER, &words).stdout(Stdio::null()).spawn().unwrap();
+    let task = site.running(OWNER, "run-sh");
+    let id = task["id"].as_str().unwrap();
+    output(&site, OWNER, &task);
+    client.kill().and_then(|()| client.wait()).unwrap();
+    let framework = task["framework_id"].as_str().unwrap();
+    site.by(OWNER, &["framework", "rm", framework]).ok();
+    let is_listed = |site: &TeamsTestCluster| {
+        let tasks = site.by(OWNER, &["task", "list", "--all", "-o", "json"]);
+        tasks.ok().contains(id)
+    };
+    site.cluster.restart_first_master();
+    site.cluster.wait_for_agent();
+    eventually("the master has forgotten it", || (!is_listed(&site)).then_some(()));
+
+    let (own, other) = (site.home(OWNER), site.home(TEAMMATE));
+    let copied = Command::new("cp").arg("-r").args([&own.join(".cache"), &other]).status();
+    let given = Command::new("chown").args(["-R", TEAMMATE, text(&other)]).status();
+    assert!(copied.unwrap().success() && given.unwrap().success());
+    rejected(&site.by(TEAMMATE, &["project", "fetch", id, "."]), "belongs to another user");
+    site.by(OWNER, &["project", "fetch"]).ok();
+    assert_eq!(fs::read_to_string(own.join("out")).unwrap(), "result\n");
 }
