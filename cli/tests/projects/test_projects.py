@@ -1,5 +1,6 @@
 """The generator, and the cases that it cannot make. The cluster sees none of the user's files."""
 
+import itertools
 import os
 import shutil
 import subprocess
@@ -29,6 +30,21 @@ if epoch == 0:
     time.sleep(600)
 os.remove("epoch")
 """
+INSERT = """
+import os, sqlite3, sys, time
+mode, value, ending = sys.argv[1:]
+db = sqlite3.connect("r.db")
+db.executescript(f"pragma journal_mode={mode}; pragma cache_size=1; create table if not exists t(x); insert into t values('{value}')")
+if ending == "crash":
+    db.executemany("insert into t values(?)", [["x" * 999]] * 99)
+    os._exit(0)
+print("ready", flush=True)
+while ending != "close" and not os.path.exists(ending):
+    time.sleep(0.05)
+db.executescript(f"insert into t values('{value.upper()}')")
+db.close()
+"""
+ROWS = """python3 -c 'import sqlite3, sys; print(*(x for x, in sqlite3.connect(sys.argv[1]).execute("select x from t")))' """
 
 
 class Generated(unittest.TestCase):
@@ -102,8 +118,8 @@ class Commands(Cluster):
         printed, said = self.sh("""id=$(submit -- python3 train.py); soon "allot logs $id | grep ready"
             allot job fetch $id >&2; cat log; allot job hold $id >&2; soon "allot job fetch $id; test -e epoch"
             allot job release $id >&2; allot job wait $id >&2; cat log; ls -A | xargs""")
-        self.assertEqual(printed, "starts at 0\nstarts at 0\nstarts at 8\n.allot-replaced epoch log train.py\n")
-        self.assertIn("the command deleted its copy of epoch", said)
+        self.assertEqual(printed, "starts at 0\nstarts at 0\nstarts at 8\n.allot-replaced log train.py\n")
+        self.assertIn("the earlier result epoch is replaced or deleted", said)
 
     def test_a_removed_job_returns_its_files_unless_they_are_discarded(self):
         self.write("train.py", TRAIN)
@@ -165,6 +181,37 @@ class Commands(Cluster):
             (allot job rm $id; allot job wait $id || :) >&2; cat state""")
         self.assertEqual(printed, "saved\n")
         self.assertIn("killed by SIGKILL, so a file that it was writing is incomplete", said)
+
+    def test_a_command_can_delete_earlier_results_but_no_file_of_the_user(self):
+        self.write("make.sh", "mkdir -p d/e kept; touch a edited d/e/b kept/c")
+        self.write("clean.sh", "rm -r a edited d kept mine")
+        for command in ["allot run -- sh {}", "allot job run --wait -- sh {}", "allot map sh {} ::: 1"]:
+            printed, said = self.sh(f"""touch mine; {command.format("make.sh")} >&2; echo 1 | tee edited > kept/mine
+                {command.format("clean.sh")} >&2; find * -not -name '*.sh' | sort | xargs
+                find .allot-replaced/* -type f -printf '%f\\n' | sort | xargs; rm -r .allot-replaced edited kept""")
+            self.assertEqual(printed, "edited kept kept/mine mine\na b c\n", command)
+            self.assertEqual(said.count("and yours stays"), 3, said)
+
+    def test_a_database_never_meets_the_journal_of_another_version(self):
+        self.write("t.py", INSERT)
+        commands = ["{}", "allot run -- {}", "allot job run --wait -- {}", "allot map {} ::: ENDING"]
+        for command, mode in itertools.product(commands, ["wal", "delete"]):
+            steps = [("a", "crash"), ("b", "close"), ("c", "crash"), ("d", "close")]
+            line = command.format(f"python3 t.py {mode} VALUE" + " ENDING" * ("map" not in command))
+            script = "".join(f"{line.replace('VALUE', value).replace('ENDING', ending)} >&2; " for value, ending in steps)
+            self.assertEqual(self.sh(f"{script} {ROWS} r.db; rm r.db*")[0], "a b B c d D\n", (command, mode))
+        printed, _ = self.sh(f"""id=$(submit -- python3 t.py wal a $WORK/gate); soon "allot logs $id | grep ready"
+            allot job fetch $id >&2; touch $WORK/gate; allot job wait $id >&2; ls r.db*; {ROWS} r.db; rm r.db""")
+        self.assertEqual(printed, "r.db\na A\n")
+        printed, said = self.sh(f"""python3 t.py wal a crash; allot run -- python3 t.py wal b close >&2
+            {ROWS} r.db; {ROWS} r.db.~*""")
+        self.assertEqual(printed, "a\na b B\n")
+        self.assertIn("r.db stays, because your journal beside it", said)
+
+    def test_an_absolute_link_into_the_project_is_replaced(self):
+        self.write("go.sh", "touch $1.pt; ln -sfn $PWD/$1.pt latest")
+        printed, _ = self.sh("allot run -- sh go.sh 1; allot run -- sh go.sh 2; allot map sh go.sh ::: 3; readlink latest*")
+        self.assertEqual(printed, f"{self.top}/3.pt\n")
 
     def test_damage_that_leaves_a_cached_files_times_is_repaired(self):
         self.write("data", "good")
@@ -230,6 +277,27 @@ class Executor(Cluster):
             print(*Path("work.txt").read_text().split())
             """)
         self.assertEqual(printed, "0 1 2 3 4 5\n")
+
+    def test_a_memory_map_and_a_database_that_a_worker_keeps_open_come_back(self):
+        printed, said = self.python("""
+            import contextlib, mmap, sqlite3
+            def start():
+                global mapped, db
+                with open("counts", "r+b") as file:
+                    mapped = mmap.mmap(file.fileno(), 0)
+                db = sqlite3.connect("r.db")
+                db.executescript("pragma journal_mode=wal; create table t(x)")
+            def work(n):
+                mapped[n] = n + 1
+                db.executescript("insert into t values(1)")
+            Path("counts").write_bytes(bytes(4))
+            with Executor(1, initializer=start, cpus=0.1, mem=256) as pool:
+                for n in range(4):
+                    pool.submit(work, n).result()
+                    with contextlib.closing(sqlite3.connect("r.db")) as own:
+                        print(sum(Path("counts").read_bytes()), *own.execute("select count(*) from t").fetchone())
+            """)
+        self.assertEqual(printed, "1 1\n3 2\n6 3\n10 4\n", said)
 
     def test_a_call_sees_the_callers_changes_and_the_other_calls_files(self):
         self.write(".gitignore", "out/\n*.log\n")

@@ -73,12 +73,15 @@ pub(crate) mod delivery {
         root: &File,
         origin: &ResultOrigin,
     ) -> Result<DeliveryReport, DeliveryError> {
-        let report = ResultDirectory::new(root)?.unpack(archive, origin)?;
+        let mut directory = ResultDirectory::new(root)?;
+        directory.follows_deletions = false;
+        let report = directory.unpack(archive, origin)?;
         let notes = report.notes.into_iter().filter_map(|note| match note {
             ResultNote::Conflict(path, other)
             | ResultNote::Failed(path, other)
             | ResultNote::Hidden(path, other)
             | ResultNote::Outside(path, other)
+            | ResultNote::Journal(path, other)
             | ResultNote::Blocked(path, other) => Some(DeliveryNote::Conflict(path, other)),
             ResultNote::NotDeleted(path) => Some(DeliveryNote::NotDeleted(path)),
             ResultNote::Skipped(path, cause) => Some(DeliveryNote::Skipped(path, cause)),

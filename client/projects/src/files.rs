@@ -240,3 +240,11 @@ pub(crate) fn extend(directory: &File, name: &[u8], longer: &[u8]) -> io::Result
     }
     io::copy(&mut source, &mut file).map(|_| Some(file))
 }
+
+/// Whether two paths from a directory lead to the same file.
+pub(crate) fn is_same(directory: &File, a: &[u8], b: &[u8]) -> bool {
+    let id = |path| {
+        rustix::fs::statat(directory, path, AtFlags::empty()).map(|it| (it.st_dev, it.st_ino))
+    };
+    id(a).is_ok_and(|it| id(b) == Ok(it))
+}

@@ -12,7 +12,7 @@
 //!   a [`checkout`] in a `place`. `collect` puts its changes into an `archive`, from which a job can
 //!   `resume`. The agent keeps a project's Python environment in a [`cache`].
 //! - `results` writes the changes into the user's directory, with a `result_mark` of their
-//!   [`delivery`], and with `notes`. `replaced` keeps earlier results.
+//!   [`delivery`], and with `notes`. `replaced` keeps the earlier results that it removes.
 //!
 //! `files` has the shared system calls.
 

@@ -228,8 +228,11 @@ impl LiveProject {
         }
         // A result that a link has blocked has had its note.
         let is_blocked = self.delivered.contains(top)
-            && top.ancestors().any(|it| selection.root.join(it).is_symlink());
-        if !selection.is_whole || scope == WHOLE || is_blocked || !selection.root.join(top).exists() {
+            && top
+                .ancestors()
+                .any(|it| selection.root.join(it).is_symlink());
+        if !selection.is_whole || scope == WHOLE || is_blocked || !selection.root.join(top).exists()
+        {
             return Ok(());
         }
         let mut left_out = std::mem::take(&mut selection.omitted);

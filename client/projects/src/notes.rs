@@ -20,7 +20,9 @@ pub enum ResultNote {
     Blocked(PathBuf, PathBuf),
     #[error("{} stays, because it is outside the project, behind a link; the command's version is {}", .0.display(), .1.display())]
     Outside(PathBuf, PathBuf),
-    #[error("the earlier result {} is replaced{}, and stays in {} for {KEPT_DAYS} days", path.display(), with_others(*n_others), directory.display())]
+    #[error("{} stays, because your journal beside it would damage the command's version, which is {}; close the database before you submit", .0.display(), .1.display())]
+    Journal(PathBuf, PathBuf),
+    #[error("the earlier result {} is replaced or deleted{}, and stays in {} for {KEPT_DAYS} days", path.display(), with_others(*n_others), directory.display())]
     Replaced {
         path: PathBuf,
         n_others: usize,

@@ -3,10 +3,11 @@
 use std::fs::File;
 use std::path::Path;
 
-use rustix::fs::XattrFlags;
+use rustix::fs::{OFlags, XattrFlags};
 
 use crate::delivery::ResultOrigin;
 use crate::digest::read_chunks;
+use crate::files;
 
 const ATTRIBUTE: &str = "user.allot.result";
 
@@ -32,6 +33,16 @@ pub(crate) fn write_on_directory(directory: &File) {
 /// Whether this file has been a result, or this directory has had one.
 pub(crate) fn is_on(path: &Path) -> bool {
     rustix::fs::lgetxattr(path, ATTRIBUTE, &mut [0; 0][..]).is_ok()
+}
+
+/// As [`is_on`].
+pub(crate) fn is_on_open(file: &File) -> bool {
+    rustix::fs::fgetxattr(file, ATTRIBUTE, &mut [0; 0][..]).is_ok()
+}
+
+/// As [`is_on`], for a directory's entry.
+pub(crate) fn is_at(directory: &File, name: &[u8]) -> bool {
+    files::open_entry(directory, name, OFlags::RDONLY).is_ok_and(|it| is_on_open(&it))
 }
 
 fn open_with_contents(path: &Path) -> Option<(File, Vec<u8>)> {

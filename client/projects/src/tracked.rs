@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, Read, Write as _};
+use std::io::{self, Read, Seek as _, Write as _};
 use std::mem::MaybeUninit;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -277,7 +277,7 @@ impl TrackedTree {
         Ok(n_written)
     }
 
-    /// What a command has created, changed or deleted. It has touched nothing outside the `scopes`,
+    /// What a command has deleted, and then what it has created or changed. It has touched nothing outside the `scopes`,
     /// of which none is below another.
     ///
     /// # Errors
@@ -321,6 +321,8 @@ impl TrackedTree {
             }
         }
         (self.differing, self.knows_differing) = (differing, true);
+        // A file's delivery depends on whether its journal is gone.
+        changes.sort_by_key(|it| it.mode != 0);
         Ok(changes)
     }
 
@@ -401,11 +403,17 @@ impl TrackedTree {
             .and_then(|parent| {
                 let stamp = FileStamp::at(&parent, name).ok()??;
                 let is_open = stamp.kind().is_file() && open.contains(&stamp.inode);
-                (is_open && version.kind().is_file()).then_some((parent, stamp))
+                (is_open && (version.kind().is_file() || version.mode == 0))
+                    .then_some((parent, stamp))
             });
         let Some((parent, stamp)) = found else {
             return self.repeat(root, path, version, data);
         };
+        if version.mode == 0 {
+            // After its next write, it comes back as a new file.
+            self.forget(path);
+            return Ok(());
+        }
         if self.entries.get(path).and_then(|it| it.stamp) != Some(stamp) {
             // It has changes that were not sent yet. Their delivery keeps both versions.
             return Ok(());
@@ -414,8 +422,11 @@ impl TrackedTree {
             files::open_entry(&parent, name, OFlags::RDONLY)?,
             permissions(0o600),
         )?;
-        let mut file = files::open_entry(&parent, name, OFlags::WRONLY | OFlags::TRUNC)?;
+        let mut file = files::open_entry(&parent, name, OFlags::WRONLY)?;
         version.contents = Some(read_chunks(data, version.len, |it| file.write_all(it))?);
+        // Truncating it first would crash a thread that reads it through a memory map.
+        let len = file.stream_position()?;
+        file.set_len(len)?;
         fchmod(&file, permissions(version.mode | 0o400))?;
         set_past_time(&file, version.modified_ns)?;
         let stamp = FileStamp::of(&file)?;
@@ -438,12 +449,15 @@ impl TrackedTree {
         })
     }
 
-    /// Reads the files that look untouched. Those whose contents differ are written again by the
-    /// next restore, and their number is returned.
-    pub(crate) fn verify(&mut self, root: &File) -> io::Result<usize> {
+    /// Reads the files in `scope` that look untouched. Those whose contents differ count as changed,
+    /// and their number is returned.
+    ///
+    /// # Errors
+    /// The directory cannot be read.
+    pub fn verify(&mut self, root: &File, scope: &[u8]) -> io::Result<usize> {
         let mut n_damaged = 0;
         self.expire();
-        walk(root, WHOLE, &mut |found| {
+        walk(root, scope, &mut |found| {
             if let Some(entry) = self.entries.get_mut(found.path)
                 && found.stamp.kind().is_file()
                 && entry.is_untouched(found)

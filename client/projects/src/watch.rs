@@ -17,6 +17,8 @@ use rustix::io::Errno;
 pub struct DirectoryWatcher {
     inotify: OwnedFd,
     directories: BTreeMap<i32, PathBuf>,
+    /// Whether a file may have been opened, if that is of interest.
+    pub has_opened: Option<bool>,
 }
 
 impl DirectoryWatcher {
@@ -25,6 +27,7 @@ impl DirectoryWatcher {
         Some(Self {
             inotify: inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok()?,
             directories: BTreeMap::new(),
+            has_opened: None,
         })
     }
 
@@ -35,11 +38,15 @@ impl DirectoryWatcher {
         let writes = WatchFlags::MODIFY | WatchFlags::CLOSE_WRITE | WatchFlags::ATTRIB;
         let names =
             WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE | WatchFlags::MOVE_SELF;
-        let id = match inotify::add_watch(&self.inotify, root.join(directory), writes | names) {
-            // Its parent has the event.
-            Err(Errno::NOENT | Errno::NOTDIR | Errno::ACCESS) => return Some(false),
-            added => added.ok()?,
-        };
+        let opens = self
+            .has_opened
+            .map_or(WatchFlags::empty(), |_| WatchFlags::OPEN);
+        let id =
+            match inotify::add_watch(&self.inotify, root.join(directory), writes | names | opens) {
+                // Its parent has the event.
+                Err(Errno::NOENT | Errno::NOTDIR | Errno::ACCESS) => return Some(false),
+                added => added.ok()?,
+            };
         let earlier = self.directories.insert(id, directory.to_owned());
         Some(earlier.as_deref() != Some(directory))
     }
@@ -50,6 +57,11 @@ impl DirectoryWatcher {
         let (mut buffer, mut touched) = ([MaybeUninit::uninit(); 4096], BTreeSet::new());
         let mut events = inotify::Reader::new(&self.inotify, &mut buffer);
         while let Ok(event) = events.next() {
+            // A file in a new directory has no event of its own.
+            self.has_opened = self.has_opened.map(|_| true);
+            if event.events().contains(ReadFlags::OPEN) {
+                continue;
+            }
             // An overflow of the queue belongs to no directory.
             let mut path = self
                 .directories

@@ -33,6 +33,7 @@ pub struct ResultFiles {
     pub start: PathBuf,
     pub(crate) submitted_ns: u64,
     is_durable: bool,
+    pub(crate) follows_deletions: bool,
     /// The links that the project has as directories.
     pub followed: BTreeSet<PathBuf>,
     /// Those of the inputs, from `start`. Another thread adds them.
@@ -53,6 +54,7 @@ impl ResultFiles {
             start: PathBuf::new(),
             submitted_ns,
             is_durable,
+            follows_deletions: true,
             followed: BTreeSet::new(),
             followed_by_inputs: Arc::default(),
             written: None,
@@ -94,6 +96,7 @@ impl ResultFiles {
         (directory.followed).extend(links.iter().map(|it| self.start.join(it)));
         directory.followed.append(&mut self.followed);
         directory.is_durable = self.is_durable;
+        directory.follows_deletions = self.follows_deletions;
         directory.shares_results = self.written.is_some();
         let origin = ResultOrigin::new(number.to_string(), self.submitted_ns);
         let mut delivery = directory.begin(&origin);

@@ -158,6 +158,9 @@ impl NewerFiles {
                 let why = match (job.has_failed, existing.is_some_and(|it| it.is_edited)) {
                     (true, _) => "although it has failed",
                     (_, true) => "which is not a job's unedited output",
+                    _ if job.keeps_edits => {
+                        "which is the output of its earlier run or of another job"
+                    }
                     _ => "which you or another job wrote after its submission",
                 };
                 self.note(format!(

@@ -34,8 +34,10 @@ impl Downloads {
     /// For a map that starts now.
     pub fn new(directory: PathBuf, is_durable: bool) -> Self {
         let now = allotment_framework_sdk::runtime::now().as_nanos();
+        let mut files = ResultFiles::new(directory, now, is_durable);
+        files.follows_deletions = false;
         Self {
-            files: ResultFiles::new(directory, now, is_durable),
+            files,
             notes: Vec::new(),
         }
     }
@@ -62,6 +64,7 @@ impl Downloads {
                 ResultNote::Conflict(path, other)
                 | ResultNote::Hidden(path, other)
                 | ResultNote::Outside(path, other)
+                | ResultNote::Journal(path, other)
                 | ResultNote::Blocked(path, other) => Some(DownloadNote::Conflict(path, other)),
                 ResultNote::Failed(path, other) => Some(DownloadNote::Failed(path, other)),
                 ResultNote::NotDeleted(path) => Some(DownloadNote::NotDeleted(path)),

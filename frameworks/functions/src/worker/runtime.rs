@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::ffi::OsStr;
 use std::io::{self, PipeWriter};
 use std::net::Ipv4Addr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,6 +70,18 @@ impl RuntimeProcessGroup {
             .filter(std::fs::Metadata::is_file)
             .map(|it| it.ino())
             .collect()
+    }
+
+    /// The files below `top` that its first process has as shared, writable memory maps.
+    pub(super) fn written_maps_below(&self, top: &Path) -> BTreeSet<PathBuf> {
+        let maps = std::fs::read(format!("/proc/{}/maps", self.id)).unwrap_or_default();
+        let path_of = |line: &[u8]| {
+            let (fields, path) = line.split_at(line.iter().position(|it| *it == b'/')?);
+            let is_written = fields.split(|it| *it == b' ').nth(1) == Some(b"rw-s");
+            let path = Path::new(OsStr::from_bytes(path)).strip_prefix(top).ok()?;
+            is_written.then(|| path.to_owned())
+        };
+        maps.split(|it| *it == b'\n').filter_map(path_of).collect()
     }
 
     pub(super) fn kill(&self) {

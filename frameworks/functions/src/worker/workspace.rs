@@ -20,6 +20,7 @@ use bytes::Bytes;
 use nix::libc::{S_IFDIR, S_IFIFO, S_IFLNK, S_IFMT, S_IFREG};
 use walkdir::WalkDir;
 
+use super::runtime::RuntimeProcessGroup;
 use crate::archive::enclosed;
 use crate::job::JobFile;
 
@@ -66,6 +67,8 @@ pub(super) struct Workspace {
     touched: Option<Vec<PathBuf>>,
     /// The changed files that were still being written.
     postponed: Vec<PathBuf>,
+    /// The files that Python can write through a memory map.
+    mapped: BTreeSet<PathBuf>,
 }
 
 impl Workspace {
@@ -134,26 +137,44 @@ impl Workspace {
         (self.tree).repeat_while_open((&root, open), path, version, data)
     }
 
-    /// What has changed since the last time. The first time, that is everything. The files whose
-    /// inodes `unfinished` returns wait for a later time.
+    /// What a process has changed since the last time. The first time, that is everything. While it
+    /// `is_running`, the files that it has open for writing wait for a later time.
     pub(super) fn keep_changes(
         &mut self,
-        unfinished: impl FnOnce() -> BTreeSet<u64>,
+        process: &RuntimeProcessGroup,
+        is_running: bool,
     ) -> io::Result<Vec<(JobFile, ResultHeader)>> {
         let is_first = self.touched.is_none();
-        let mut changes = self.changes(&[])?;
-        let unfinished = if changes.is_empty() {
-            BTreeSet::new()
-        } else {
-            unfinished()
-        };
+        let mut touched = self.take_touched();
+        if self
+            .watcher
+            .as_mut()
+            .is_none_or(|it| it.has_opened.replace(false) != Some(false))
+        {
+            self.mapped = process.written_maps_below(self.top());
+        }
+        // A write through a memory map has no event, and need not change the file's time.
+        for path in self.mapped.iter().filter(|_| !is_running) {
+            self.tree
+                .verify(&File::open(&self.directory)?, bytes(path))?;
+            touched.push(path.clone());
+        }
+        touched.append(&mut self.postponed);
+        touched.sort();
+        touched.dedup_by(|later, earlier| later.starts_with(earlier));
+        if touched.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut changes = self.changes_at(touched, &[])?;
+        let unfinished = (is_running && !changes.is_empty()).then(|| process.written_inodes());
         let is_unfinished = |(_, change): &mut (JobFile, ResultHeader)| {
             let metadata = || {
                 self.directory
                     .join(as_path(&change.path))
                     .symlink_metadata()
             };
-            !unfinished.is_empty() && metadata().is_ok_and(|it| unfinished.contains(&it.ino()))
+            (unfinished.as_ref())
+                .is_some_and(|open| metadata().is_ok_and(|it| open.contains(&it.ino())))
         };
         let postponed = changes.extract_if(.., is_unfinished);
         self.postponed = postponed
@@ -161,6 +182,9 @@ impl Workspace {
             .collect();
         if is_first {
             self.watcher = DirectoryWatcher::new();
+            self.watcher
+                .iter_mut()
+                .for_each(|it| it.has_opened = Some(true));
             self.begin()?;
         }
         if !changes.is_empty() {
@@ -360,11 +384,19 @@ impl Workspace {
         &mut self,
         patterns: &[Vec<u8>],
     ) -> io::Result<Vec<(JobFile, ResultHeader)>> {
-        let mut touched = (self.watcher.as_mut())
-            .map_or_else(|| vec![PathBuf::new()], DirectoryWatcher::take_touched);
-        touched.append(&mut self.postponed);
-        touched.sort();
-        touched.dedup_by(|later, earlier| later.starts_with(earlier));
+        let touched = self.take_touched();
+        self.changes_at(touched, patterns)
+    }
+
+    fn take_touched(&mut self) -> Vec<PathBuf> {
+        (self.watcher.as_mut()).map_or_else(|| vec![PathBuf::new()], DirectoryWatcher::take_touched)
+    }
+
+    fn changes_at(
+        &mut self,
+        touched: Vec<PathBuf>,
+        patterns: &[Vec<u8>],
+    ) -> io::Result<Vec<(JobFile, ResultHeader)>> {
         let scopes = Vec::from_iter(touched.iter().map(|it| bytes(it)));
         let changes = self.tree.changes(&File::open(&self.directory)?, &scopes)?;
         self.touched = Some(touched);

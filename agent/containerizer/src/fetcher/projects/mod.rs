@@ -285,22 +285,18 @@ pub fn stream_results(sandbox: &Path, out: &mut dyn Write) -> io::Result<()> {
     let root = open_in(sandbox, PROJECT_DIRECTORY, libc::O_DIRECTORY)?;
     let (directory, mut checkout) = (File::open(sandbox)?, recover(sandbox)?);
     let user = owner_of(&directory)?;
-    let mut out = BufWriter::with_capacity(BUFFER_LEN, WhileLent(directory, out));
+    let mut out = BufWriter::with_capacity(BUFFER_LEN, WhileLent(&directory, out));
     as_user(user.as_ref(), || {
-        results::stream_results(&mut checkout, &root, &mut out)
+        results::stream_results(&mut checkout, &root, &directory, &mut out)
     })
 }
 
 /// Fails once a sandbox has lost its manifest, after which another task may get its checkout.
-struct WhileLent<'a>(File, &'a mut dyn Write);
+struct WhileLent<'a>(&'a File, &'a mut dyn Write);
 
 impl Write for WhileLent<'_> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        match rustix::fs::statat(
-            &self.0,
-            MANIFEST_FILE,
-            rustix::fs::AtFlags::SYMLINK_NOFOLLOW,
-        ) {
+        match rustix::fs::statat(self.0, MANIFEST_FILE, rustix::fs::AtFlags::SYMLINK_NOFOLLOW) {
             Ok(_) => self.1.write(data),
             Err(_) => Err(io::Error::other("the task has ended meanwhile")),
         }

@@ -434,7 +434,11 @@ fn only_its_user_can_fetch_the_files_of_a_run_that_the_master_has_forgotten() {
     site.add_member("alpha", TEAMMATE);
     let script = "echo result > out; echo done; exec sleep 1000";
     let words = ["run", "--project=.", "--cpus=0.1", "--", "sh", "-c", script];
-    let mut client = site.command(OWNER, &words).stdout(Stdio::null()).spawn().unwrap();
+    let mut client = site
+        .command(OWNER, &words)
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap();
     let task = site.running(OWNER, "run-sh");
     let id = task["id"].as_str().unwrap();
     output(&site, OWNER, &task);
@@ -447,13 +451,23 @@ fn only_its_user_can_fetch_the_files_of_a_run_that_the_master_has_forgotten() {
     };
     site.cluster.restart_first_master();
     site.cluster.wait_for_agent();
-    eventually("the master has forgotten it", || (!is_listed(&site)).then_some(()));
+    eventually("the master has forgotten it", || {
+        (!is_listed(&site)).then_some(())
+    });
 
     let (own, other) = (site.home(OWNER), site.home(TEAMMATE));
-    let copied = Command::new("cp").arg("-r").args([&own.join(".cache"), &other]).status();
-    let given = Command::new("chown").args(["-R", TEAMMATE, text(&other)]).status();
+    let copied = Command::new("cp")
+        .arg("-r")
+        .args([&own.join(".cache"), &other])
+        .status();
+    let given = Command::new("chown")
+        .args(["-R", TEAMMATE, text(&other)])
+        .status();
     assert!(copied.unwrap().success() && given.unwrap().success());
-    rejected(&site.by(TEAMMATE, &["project", "fetch", id, "."]), "belongs to another user");
+    rejected(
+        &site.by(TEAMMATE, &["project", "fetch", id, "."]),
+        "belongs to another user",
+    );
     site.by(OWNER, &["project", "fetch"]).ok();
     assert_eq!(fs::read_to_string(own.join("out")).unwrap(), "result\n");
 }

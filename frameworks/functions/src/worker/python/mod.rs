@@ -5,7 +5,6 @@
 mod setup;
 mod sync;
 
-use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::process::{ExitStatus, Stdio};
@@ -112,7 +111,7 @@ impl PythonProcess {
         self.await_start().await?;
         // This follows the start, because building an environment can leave files in the project.
         if let Some(workspace) = &mut self.copy {
-            workspace.keep_changes(BTreeSet::new)?;
+            workspace.keep_changes(&self.group, false)?;
         }
         let calls = Arc::clone(&self.calls);
         loop {
@@ -306,12 +305,7 @@ impl PythonProcess {
                 record::put(&mut self.unsent, record::NOTE, remark.as_bytes());
             }
         }
-        let open = || {
-            is_running
-                .then(|| self.group.written_inodes())
-                .unwrap_or_default()
-        };
-        let files = self.copy.as_mut().map(|it| it.keep_changes(open));
+        let files = (self.copy.as_mut()).map(|it| it.keep_changes(&self.group, is_running));
         let files = files.transpose()?.unwrap_or_default();
         if files.is_empty() {
             return Ok(false);

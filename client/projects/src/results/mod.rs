@@ -3,7 +3,9 @@
 //! A result destroys only the version that its command got. Otherwise both versions stay. Repeating
 //! a delivery changes nothing.
 
-use std::collections::BTreeSet;
+mod removal;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read, Write as _};
 use std::path::PathBuf;
@@ -37,6 +39,8 @@ pub struct ResultDirectory {
     pub is_durable: bool,
     /// Whether a command gets the results of the others of its submission, as an executor's calls do.
     pub shares_results: bool,
+    /// Whether the earlier results that a command has deleted go too.
+    pub follows_deletions: bool,
     /// The links that the commands got as directories. No other link is followed.
     pub followed: BTreeSet<PathBuf>,
 }
@@ -52,6 +56,8 @@ pub struct ResultDelivery<'a> {
     draft: Vec<u8>,
     /// The directories that have new entries.
     changed: BTreeSet<Vec<u8>>,
+    /// The journals that have arrived (true), or that stay although the command has deleted them.
+    journals: BTreeMap<Vec<u8>, bool>,
     report: ResultReport,
 }
 
@@ -94,18 +100,30 @@ impl ExistingFile {
         }
     }
 
+    /// Whether it is an unedited result of another command of the same submission.
+    fn is_sibling(&self, origin: &ResultOrigin) -> bool {
+        (self.origin.as_ref())
+            .is_some_and(|it| it.submitted_ns == origin.submitted_ns && it != origin)
+    }
+
+    /// Whether it is an unedited result of this command's earlier attempt, or from before its submission.
+    fn is_earlier(&self, origin: &ResultOrigin) -> bool {
+        self.origin
+            .as_ref()
+            .is_some_and(|it| match it.submitted_ns == origin.submitted_ns {
+                true => it == origin,
+                false => self.stamp.changed_ns < origin.submitted_ns.cast_signed(),
+            })
+    }
+
     /// `base` is the version that the command got, and `contents` the one that it has left.
     fn placement(&self, origin: &ResultOrigin, base: Option<&[u8]>, contents: &[u8]) -> Placement {
-        let is_equal = self.contents.as_deref() == Some(contents);
-        let (is_sibling, is_earlier) = match &self.origin {
-            Some(it) if it.submitted_ns == origin.submitted_ns => (it != origin, it == origin),
-            Some(_) => (
-                false,
-                self.stamp.changed_ns < origin.submitted_ns.cast_signed(),
-            ),
-            None => (false, false),
-        };
-        let is_seen = !is_sibling && base.is_some() && self.contents.as_deref() == base;
+        let (is_earlier, is_equal) = (
+            self.is_earlier(origin),
+            self.contents.as_deref() == Some(contents),
+        );
+        let is_seen =
+            !self.is_sibling(origin) && base.is_some() && self.contents.as_deref() == base;
         match (is_earlier, is_equal) {
             _ if is_seen => Placement::Replace,
             // The new mark keeps the other jobs of its array from taking the name.
@@ -131,6 +149,7 @@ impl ResultDirectory {
             has_expired: false,
             is_durable: true,
             shares_results: false,
+            follows_deletions: true,
             followed: BTreeSet::new(),
         })
     }
@@ -146,6 +165,7 @@ impl ResultDirectory {
             is_of_failure: false,
             draft: format!("{TEMPORARY_PREFIX}{label}-{submitted_ns}.part").into_bytes(),
             changed: BTreeSet::new(),
+            journals: BTreeMap::new(),
             report: ResultReport::default(),
         }
     }
@@ -198,17 +218,8 @@ impl ResultDelivery<'_> {
 
     pub fn finish(self) -> ResultReport {
         for path in self.changed.iter().filter(|_| self.directory.is_durable) {
-            let root = self.directory.root.try_clone();
-            let mut prefix = Vec::new();
-            let directory =
-                files::names(path)
-                    .filter(|it| !it.is_empty())
-                    .fold(root, |it, name| {
-                        prefix = files::join(&prefix, name);
-                        self.open(&it?, name, &prefix)
-                    });
             // Not every network file system can sync a directory, and the files are synced.
-            let _ = directory.and_then(|it| it.sync_all());
+            let _ = self.open_existing(path).and_then(|it| it.sync_all());
         }
         self.report
     }
@@ -240,9 +251,7 @@ impl ResultDelivery<'_> {
             return Ok(());
         }
         if header.mode == 0 {
-            if FileStamp::at(&self.directory.root, &header.path).is_ok_and(|it| it.is_some()) {
-                self.report.note(ResultNote::NotDeleted(path));
-            }
+            self.delete(&header.path);
             return Ok(());
         }
         if self.directory.shares_results {
@@ -261,7 +270,9 @@ impl ResultDelivery<'_> {
         let (directory, directory_path) = self.enter(parent, guarded)?;
         let draft = self.draft.clone();
         let remove_draft = || rustix::fs::unlinkat(&directory, &*draft, AtFlags::empty());
-        let first = usize::from(guarded == Some(files::names(&header.path).count() - 1));
+        let has_journal = self.has_stale_journal(&header.path);
+        let first =
+            usize::from(has_journal || guarded == Some(files::names(&header.path).count() - 1));
         let is_outside = (path.ancestors()).any(|it| self.directory.followed.contains(it))
             && !files::is_within(&directory, &self.directory.root);
         let written = match self.write_draft(&directory, header, data) {
@@ -288,11 +299,14 @@ impl ResultDelivery<'_> {
                 Some(_) => ResultNote::Hidden,
                 None if directory_path != parent => ResultNote::Blocked,
                 None if self.is_of_failure => ResultNote::Failed,
+                None if has_journal => ResultNote::Journal,
                 None if is_outside => ResultNote::Outside,
                 None => ResultNote::Conflict,
             };
             self.report.note(note(path, as_path(&placed).to_owned()));
         }
+        self.journals
+            .extend(removal::is_journal(&placed).then_some((placed, true)));
         self.changed.insert(directory_path);
         self.report.n_files += 1;
         Ok(())
@@ -305,6 +319,15 @@ impl ResultDelivery<'_> {
             return Ok(rustix::fs::openat(parent, name, flags, Mode::empty())?.into());
         }
         files::open_entry(parent, name, OFlags::DIRECTORY)
+    }
+
+    fn open_existing(&self, path: &[u8]) -> io::Result<File> {
+        let mut prefix = Vec::new();
+        let mut names = files::names(path).filter(|it| !it.is_empty());
+        names.try_fold(self.directory.root.try_clone()?, |parent, name| {
+            prefix = files::join(&prefix, name);
+            self.open(&parent, name, &prefix)
+        })
     }
 
     /// Opens or creates a directory, and returns it with its path. That differs if the user has a
@@ -399,7 +422,18 @@ impl ResultDelivery<'_> {
                 let stamp = FileStamp::at(directory, &name)?;
                 let placement = stamp.map_or(Placement::Replace, |stamp| {
                     let mut existing = ExistingFile::read(directory, &name, stamp);
-                    let base = base.filter(|_| n == 0 && (!is_outside || existing.origin.is_some()));
+                    let base =
+                        base.filter(|_| n == 0 && (!is_outside || existing.origin.is_some()));
+                    // A snapshot has the relative form of an absolute link.
+                    if stamp.kind().is_symlink()
+                        && existing
+                            .contents
+                            .as_ref()
+                            .is_some_and(|it| it.starts_with(b"/"))
+                        && base.is_some_and(|it| files::is_same(directory, it, &name))
+                    {
+                        existing.contents = base.map(<[u8]>::to_vec);
+                    }
                     if self.directory.shares_results && existing.contents.as_deref() == base {
                         existing.origin = None;
                     }
@@ -419,6 +453,9 @@ impl ResultDelivery<'_> {
                     continue;
                 }
                 let keeps_earlier = placement == Placement::KeepEarlier;
+                if stamp.is_some() {
+                    self.remove_journals(directory, directory_path, &name);
+                }
                 if stamp.is_some()
                     && !keeps_earlier
                     && let Some(file) = files::extend(directory, &name, &self.draft)?
@@ -438,21 +475,5 @@ impl ResultDelivery<'_> {
             }
         }
         Err(Errno::EXIST.into())
-    }
-
-    /// Moves an earlier result out of the way.
-    fn keep(&mut self, directory: &File, directory_path: &[u8], name: &[u8]) -> io::Result<()> {
-        let top = replaced::directory_of(self.origin.submitted_ns);
-        let (kept, kept_path) = self.enter(&files::join(&top, directory_path), None)?;
-        let _done_before = replaced::hide_from_git(&self.directory.root);
-        let is_free = |it: &Vec<u8>| FileStamp::at(&kept, it).is_ok_and(|it| it.is_none());
-        let free = self.origin.versions_of(name).find(is_free);
-        rename((directory, name), (&kept, &free.ok_or(Errno::EXIST)?), true)?;
-        // The directory's time says when it expires.
-        let _ = files::open_directory(&self.directory.root, &top).and_then(|it| files::touch(&it));
-        self.changed.insert(kept_path);
-        let path = files::join(directory_path, name);
-        (self.report).note_replaced(as_path(&path).to_owned(), as_path(&top).to_owned());
-        Ok(())
     }
 }
