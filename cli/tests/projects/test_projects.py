@@ -192,6 +192,12 @@ class Commands(Cluster):
             self.assertEqual(printed, "edited kept kept/mine mine\na b c\n", command)
             self.assertEqual(said.count("and yours stays"), 3, said)
 
+    def test_the_deletion_of_a_directory_spares_the_results_that_were_left_out(self):
+        self.write(".gitignore", "out/\n")
+        printed, _ = self.sh("""allot run --project . -- sh -c 'mkdir out; seq 999999 > out/big; seq 9 > out/small'
+            allot run --project . -- rm -r out; ls out""")
+        self.assertEqual(printed, "big\n")
+
     def test_a_database_never_meets_the_journal_of_another_version(self):
         self.write("t.py", INSERT)
         commands = ["{}", "allot run -- {}", "allot job run --wait -- {}", "allot map {} ::: ENDING"]

@@ -30,7 +30,8 @@ pub struct ResultHeader {
     /// A link's target.
     #[prost(bytes = "vec", tag = "4")]
     pub target: Vec<u8>,
-    /// Its contents in the manifest, if it was there.
+    /// Its contents in the manifest, if it was there. A deletion has an empty one if its directory
+    /// is deleted too, which then gets the only note.
     #[prost(bytes = "vec", optional, tag = "5")]
     pub base: Option<Vec<u8>>,
     /// Why it does not come back.

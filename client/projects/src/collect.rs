@@ -108,10 +108,16 @@ impl Checkout {
         // The user already has these, so their deletion is news.
         let known = BTreeSet::from_iter(self.resumed.iter().chain(fetched));
         let is_gone = |path: &&Vec<u8>| FileStamp::at(root, path).is_ok_and(|it| it.is_none());
-        changes.extend(known.into_iter().filter(is_gone).map(|path| ResultHeader {
-            path: path.clone(),
-            ..ResultHeader::default()
-        }));
+        changes.extend(
+            known
+                .into_iter()
+                .rev()
+                .filter(is_gone)
+                .map(|path| ResultHeader {
+                    path: path.clone(),
+                    ..ResultHeader::default()
+                }),
+        );
         changes.extend(self.tree().changes(root, &[WHOLE])?);
         Ok(changes)
     }

@@ -35,14 +35,10 @@ pub(crate) fn is_on(path: &Path) -> bool {
     rustix::fs::lgetxattr(path, ATTRIBUTE, &mut [0; 0][..]).is_ok()
 }
 
-/// As [`is_on`].
-pub(crate) fn is_on_open(file: &File) -> bool {
-    rustix::fs::fgetxattr(file, ATTRIBUTE, &mut [0; 0][..]).is_ok()
-}
-
 /// As [`is_on`], for a directory's entry.
 pub(crate) fn is_at(directory: &File, name: &[u8]) -> bool {
-    files::open_entry(directory, name, OFlags::RDONLY).is_ok_and(|it| is_on_open(&it))
+    let file = files::open_entry(directory, name, OFlags::RDONLY);
+    file.is_ok_and(|it| rustix::fs::fgetxattr(it, ATTRIBUTE, &mut [0; 0][..]).is_ok())
 }
 
 fn open_with_contents(path: &Path) -> Option<(File, Vec<u8>)> {

@@ -307,23 +307,23 @@ impl TrackedTree {
                 Ok(is_sent)
             })?;
         }
+        let mut deletions = Vec::new();
         for scope in scopes {
             for path in self.unlisted(scope) {
-                // Only the highest of the deleted paths is reported.
                 let parent = self.entries.get(files::split(path).0);
-                if path == scope || parent.is_none_or(|it| it.listing == self.n_listings) {
-                    changes.push(ResultHeader {
-                        path: path.clone(),
-                        ..ResultHeader::default()
-                    });
-                }
+                let is_highest =
+                    path == scope || parent.is_none_or(|it| it.listing == self.n_listings);
+                deletions.push(ResultHeader {
+                    path: path.clone(),
+                    base: (!is_highest).then(Vec::new),
+                    ..ResultHeader::default()
+                });
                 add_scope(&mut differing, path);
             }
         }
         (self.differing, self.knows_differing) = (differing, true);
-        // A file's delivery depends on whether its journal is gone.
-        changes.sort_by_key(|it| it.mode != 0);
-        Ok(changes)
+        // A directory follows its entries, and a database the deletion of its journal.
+        Ok(deletions.into_iter().rev().chain(changes).collect())
     }
 
     /// Expects nothing at or below a path.

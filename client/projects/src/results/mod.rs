@@ -251,7 +251,7 @@ impl ResultDelivery<'_> {
             return Ok(());
         }
         if header.mode == 0 {
-            self.delete(&header.path);
+            self.delete(header);
             return Ok(());
         }
         if self.directory.shares_results {

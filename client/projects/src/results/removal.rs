@@ -3,12 +3,13 @@
 //! A file that the user has written or edited always stays.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Read as _};
 
 use rustix::fs::{AtFlags, OFlags};
 use rustix::io::Errno;
 
 use super::{ExistingFile, ResultDelivery, rename};
+use crate::archive::ResultHeader;
 use crate::files::{self, FileStamp, as_path};
 use crate::notes::ResultNote;
 use crate::{replaced, result_mark};
@@ -20,55 +21,32 @@ pub(super) fn is_journal(path: &[u8]) -> bool {
     JOURNAL_SUFFIXES.iter().any(|it| path.ends_with(it))
 }
 
+fn is_database(directory: &File, name: &[u8]) -> bool {
+    let mut start = [0; 16];
+    let file = files::open_entry(directory, name, OFlags::RDONLY);
+    file.and_then(|mut it| it.read_exact(&mut start)).is_ok() && start == *b"SQLite format 3\0"
+}
+
 impl ResultDelivery<'_> {
-    /// Follows the deletion of a path, as far as it has only earlier results.
-    pub(super) fn delete(&mut self, path: &[u8]) {
-        let (parent, name) = files::split(path);
+    /// Follows the deletion of an earlier result, or of a directory that had only such results.
+    pub(super) fn delete(&mut self, header: &ResultHeader) {
+        let (parent, name) = files::split(&header.path);
         let Ok(directory) = self.open_existing(parent) else {
             return;
         };
+        let Ok(Some(stamp)) = FileStamp::at(&directory, name) else {
+            return;
+        };
         if self.directory.follows_deletions && !self.is_of_failure {
-            let _stays_with_a_note = self.remove_results(&directory, parent, name);
+            let _stays_with_a_note = self.remove_result(&directory, parent, name, stamp);
         }
-        if FileStamp::at(&directory, name).is_ok_and(|it| it.is_some()) {
+        if header.base.is_none() && FileStamp::at(&directory, name).is_ok_and(|it| it.is_some()) {
+            let path = &header.path;
             self.report
                 .note(ResultNote::NotDeleted(as_path(path).to_owned()));
             self.journals
-                .extend(is_journal(path).then(|| (path.to_owned(), false)));
+                .extend(is_journal(path).then(|| (path.clone(), false)));
         }
-    }
-
-    fn remove_results(&mut self, directory: &File, parent: &[u8], name: &[u8]) -> io::Result<()> {
-        let Some(stamp) = FileStamp::at(directory, name)? else {
-            return Ok(());
-        };
-        if !stamp.kind().is_dir() {
-            return self.remove_result(directory, parent, name, stamp);
-        }
-        let (mut directories, mut n_listed) = (vec![files::join(parent, name)], 0);
-        while let Some(path) = directories.get(n_listed).cloned() {
-            let below = self.open_existing(&path)?;
-            // No result has arrived in a directory without the mark.
-            let names = result_mark::is_on_open(&below).then(|| files::list(&below));
-            for name in Vec::from_iter(names.transpose()?.into_iter().flatten()) {
-                let name = name?;
-                match FileStamp::at(&below, &name)? {
-                    Some(it) if it.kind().is_dir() => directories.push(files::join(&path, &name)),
-                    Some(it) => self.remove_result(&below, &path, &name, it)?,
-                    None => {}
-                }
-            }
-            n_listed += 1;
-        }
-        for path in directories.iter().rev() {
-            let (above, name) = files::split(path);
-            let above = self.open_existing(above)?;
-            if result_mark::is_on_open(&files::open_entry(&above, name, OFlags::DIRECTORY)?) {
-                let _not_empty = rustix::fs::unlinkat(above, name, AtFlags::REMOVEDIR);
-            }
-        }
-        self.changed.insert(parent.to_owned());
-        Ok(())
     }
 
     fn remove_result(
@@ -78,14 +56,19 @@ impl ResultDelivery<'_> {
         name: &[u8],
         stamp: FileStamp,
     ) -> io::Result<()> {
-        let is_result = result_mark::is_at(directory, name) && {
-            let existing = ExistingFile::read(directory, name, stamp);
-            let is_shared = self.directory.shares_results && existing.is_sibling(self.origin);
-            is_shared || existing.is_earlier(self.origin)
-        };
-        if is_result && FileStamp::at(directory, name)? == Some(stamp) {
+        if !result_mark::is_at(directory, name) {
+            return Ok(());
+        }
+        self.changed.insert(parent.to_owned());
+        if stamp.kind().is_dir() {
+            return Ok(rustix::fs::unlinkat(directory, name, AtFlags::REMOVEDIR)?);
+        }
+        let existing = ExistingFile::read(directory, name, stamp);
+        let is_shared = self.directory.shares_results && existing.is_sibling(self.origin);
+        if (is_shared || existing.is_earlier(self.origin))
+            && FileStamp::at(directory, name)? == Some(stamp)
+        {
             self.keep(directory, parent, name)?;
-            self.changed.insert(parent.to_owned());
         }
         Ok(())
     }
@@ -103,6 +86,7 @@ impl ResultDelivery<'_> {
             if !self.directory.shares_results
                 && !self.journals.contains_key(&files::join(parent, &name))
                 && let Ok(Some(stamp)) = FileStamp::at(directory, &name)
+                && is_database(directory, &self.draft)
             {
                 let _stays = self.remove_result(directory, parent, &name, stamp);
             }

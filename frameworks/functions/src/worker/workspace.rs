@@ -582,10 +582,8 @@ mod tests {
             let before = list(&directory);
             run(&script.join("; "));
             let after = list(&directory);
-            // Only the highest of the deleted paths is reported.
-            let is_highest = |it: &Path| it.parent().is_some_and(|it| after.contains_key(it));
-            let changed = (before.keys().chain(after.keys()))
-                .filter(|it| before.get(*it) != after.get(*it) && is_highest(it));
+            let changed =
+                (before.keys().chain(after.keys())).filter(|it| before.get(*it) != after.get(*it));
             let changes = workspace.changes(&[]).unwrap();
             let changes = BTreeSet::from_iter(changes.into_iter().map(|(it, _)| it.path));
             assert_eq!(
