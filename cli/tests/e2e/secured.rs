@@ -416,7 +416,7 @@ fn revoking_a_permission_ends_the_operations_that_use_it() {
     run.env("ALLOT_CREDENTIALS", cluster.admin());
     let mut task = ComponentProcess::start_command(run);
     task.line("begun");
-    let bob = cluster.add_user("bob", &["run", "as:*"]);
+    let bob = cluster.add_user("bob", &["operate", "as:*"]);
     let id = cluster.by(&bob, &["task", "list", "-o", "json"]).json()[0]["id"].clone();
     let id = id.as_str().unwrap();
     let follow = |args: &[&str]| {
@@ -430,7 +430,7 @@ fn revoking_a_permission_ends_the_operations_that_use_it() {
     events.line("agent-registered");
     let mut shell = follow(&["task", "exec", id, "--", "sh", "-c", "echo in; sleep 1000"]);
     shell.line("in");
-    cluster.by_admin(&["user", "revoke", "bob", "run"]).ok();
+    cluster.by_admin(&["user", "revoke", "bob", "operate"]).ok();
     for process in [&mut log, &mut events, &mut shell] {
         assert_ne!(process.wait(), 0, "{}", process.stderr());
     }

@@ -37,7 +37,7 @@ class ExchangingThreads(ThreadPoolExecutor):
     """Runs a worker's tasks, and exchanges files before and after them."""
 
     def __init__(self, n_threads: int) -> None:
-        super().__init__(n_threads, thread_name_prefix="Dask-Default-Threads")  # type: ignore[no-untyped-call]
+        super().__init__(n_threads, thread_name_prefix="Dask-Default-Threads")
         self._exchanging = threading.Lock()
         self._is_behind = True
 
@@ -56,7 +56,8 @@ class ExchangingThreads(ThreadPoolExecutor):
                 with self._exchanging:
                     self._exchange()
 
-        return super().submit(run)  # type: ignore[no-any-return, no-untyped-call]
+        future: Future[Any] = super().submit(run)
+        return future
 
     def _on_changed(self) -> None:
         self._is_behind = True
