@@ -375,6 +375,7 @@ class Executor(Cluster):
         printed, _ = self.python("""
             import dask, dask.dataframe as dd
             from allotment.dask import AllotmentCluster
+            from distributed import get_worker
             def write(name, text):
                 Path(name).write_text(text)
                 return name
@@ -385,6 +386,7 @@ class Executor(Cluster):
                     dd.read_csv("in.csv", blocksize=50).to_csv(f"out{n}/*.csv", index=False)
                     print(dd.read_csv(f"out{n}/*.csv").x.sum().compute())
                 first, second = client.nthreads()
+                assert client.submit(lambda: get_worker().address).result() in (first, second)
                 for n in range(20):
                     with dask.annotate(workers=first):
                         written = dask.delayed(write)("passed", str(n))

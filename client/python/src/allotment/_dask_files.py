@@ -33,8 +33,11 @@ class FileNotices(SchedulerPlugin):
             self._scheduler.worker_send(address, {"op": CHANGED})
 
 
-class ExchangingThreads(ThreadPoolExecutor):
-    """Runs a worker's tasks, and exchanges files before and after them."""
+class ExchangingThreadPoolExecutor(ThreadPoolExecutor):
+    """Runs a worker's tasks, and exchanges files before and after them.
+
+    Dask recognizes a pool of threads by the name of its class, and only there can a task use `get_worker`.
+    """
 
     def __init__(self, n_threads: int) -> None:
         super().__init__(n_threads, thread_name_prefix="Dask-Default-Threads")

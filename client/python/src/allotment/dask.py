@@ -25,7 +25,7 @@ from distributed.deploy.spec import ProcessInterface
 from distributed.utils import get_ip
 
 from . import _worker, must_make_way
-from ._dask_files import ExchangingThreads, FileNotices
+from ._dask_files import ExchangingThreadPoolExecutor, FileNotices
 from ._errors import ClusterError, WorkerLostError
 from ._executor import Executor
 
@@ -39,7 +39,7 @@ async def _serve(scheduler: str, options: dict[str, Any]) -> None:
     async with rpc(scheduler, connection_args=options["security"].get_connection_args("worker")) as calls:
         if not await calls.allotment_claim(name=options["name"]):
             return
-    threads = ExchangingThreads(options["nthreads"])
+    threads = ExchangingThreadPoolExecutor(options["nthreads"])
     defaults: dict[str, Any] = {"local_directory": os.environ["MESOS_SANDBOX"]}
     if _worker.Worker.current.exchanges_files:
         defaults["executor"] = threads
