@@ -449,9 +449,10 @@ fn only_its_user_can_fetch_the_files_of_a_run_that_the_master_has_forgotten() {
         let tasks = site.by(OWNER, &["task", "list", "--all", "-o", "json"]);
         tasks.ok().contains(id)
     };
-    site.cluster.restart_first_master();
-    site.cluster.wait_for_agent();
+    // The agent reports the task to each new master until its end is acknowledged.
     eventually("the master has forgotten it", || {
+        site.cluster.restart_first_master();
+        site.cluster.wait_for_agent();
         (!is_listed(&site)).then_some(())
     });
 
