@@ -14,6 +14,8 @@ SECRETS = [".env", ".npmrc", ".s3cfg", "kaggle.json", ".docker/config.json", ".s
 PROTECTED = ["out/model.pt", ".git/description"]
 PATTERNS = ["*.csv", "data/", "data/*", "runs/", "*.pt", "raw/", "!a.csv", "/in.txt"]
 VERBS = ["read", "read", "list", "append", "write", "rename", "delete", "number"]
+# The state that only the programs change, by its verb. No message excuses a difference in it.
+STATE = {"checkpoint": "ck", "reshape": "shape", "insert": "r.db"}
 
 
 @dataclass
@@ -81,11 +83,20 @@ class Case:
             path = rng.choice([*FILES, *self.protected, "alias/b.txt", "new/f.txt", "../beside.txt"])
         return [verb, rng.choice(["relative"] * 6 + ["script", "absolute"]), path]
 
-    def stages(self, interruptions):
-        """The same program runs twice, and then another one."""
+    def programs(self):
+        """The same program runs twice, then another one, and then one that goes on from its earlier state."""
         rng = self.rng
         first, other = ([self.step() for _ in range(rng.randint(1, 4))] for _ in range(2))
-        for steps in [first, first, other]:
+        yield from [first, first, other]
+        ignored = " ".join(rng.sample(["ck/", "latest", "shape", "r.db\\*"], rng.randint(1, 3)))
+        self.sh(f"printf '%s\\n' {ignored} >> .gitignore")
+        steps = [[verb, "relative", path] for verb, path in rng.sample(sorted(STATE.items()), 2)]
+        steps.append([rng.choice(["rotate", "truncate"]), "relative", rng.choice(FILES)])
+        yield from [steps] * 3
+
+    def stages(self, interruptions):
+        rng = self.rng
+        for steps in self.programs():
             touched = [path for _, _, path in steps if path in FILES] or FILES
             edits = [[rng.choice(touched)] if rng.random() < 0.3 else [] for _ in range(2)]
             # Every door draws the same numbers, so that a seed means the same case for all.

@@ -15,7 +15,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from cases import Case
+from cases import STATE, Case
 from doors import DOORS, Local, wait_for
 
 PYTHON_CLIENT = Path(__file__).parents[3] / "client/python/src"
@@ -26,8 +26,10 @@ def read_tree(base):
     files = {}
     for directory, directories, names in os.walk(base):
         directories[:] = [it for it in directories if it not in ("__pycache__", "objects", "hooks", "allotment")]
-        for path in (Path(directory, it) for it in names if not it.endswith(".py")):
-            if not path.is_symlink():
+        for path in (Path(directory, it) for it in names + directories if not it.endswith(".py")):
+            if path.is_symlink():
+                files[str(path.relative_to(base))] = f"link to {path.readlink()}"
+            elif path.is_file():
                 files[str(path.relative_to(base))] = path.read_text(errors="replace")
     return files
 
@@ -54,7 +56,11 @@ class Comparison:
                 it = top / "out" / it.relative_to(self.case.outside)
             for above in (above for above in (it, *it.parents) if above.is_relative_to(top) and above != top):
                 spellings |= {str(above), str(above.relative_to(top))}
+            spellings |= {str(above) for above in it.parents if above.parent == top.parent and above != top}
         return bool(spellings & self.words) or self.case.top == self.case.home and "home" in self.words
+
+    def is_left_out(self, path):
+        return any(re.search(rf"[ ,]{re.escape(str(it))}/? \(ignored\)", self.said) for it in (Path(path), *Path(path).parents))
 
     def require(self, is_met, kind, detail):
         if not is_met:
@@ -70,6 +76,16 @@ class Comparison:
             is_explained = seen == expected or all(map(self.is_named, paths))
             self.require(is_explained, f"{verb} differs silently ({spelling})", f"{path}: {seen!s:.60} for {expected!s:.60}")
 
+    def compare_state(self, steps, local, remote, trees):
+        """Small results travel with the next command, so a single program goes on as it does locally."""
+        for n, (verb, _, path) in enumerate(steps):
+            if verb in STATE and local and remote:
+                self.require(local["seen"][n] == remote["seen"][n], f"{verb} does not go on", f"{remote['seen'][n]} for {local['seen'][n]}")
+            if verb in ("checkpoint", "reshape"):
+                top = (self.case.top / path).relative_to(self.base)
+                expected, found = ({name: text for name, text in it.items() if Path(name).is_relative_to(top)} for it in trees)
+                self.require(found == expected, f"{verb} ends differently", f"{found} for {expected}")
+
     def find_results(self, report, after):
         """That a path was left out does not explain why its result is missing."""
         for line, path in report["left"].items():
@@ -77,7 +93,7 @@ class Comparison:
             is_reported = any(f"/{it}/" in f"/{path}/" or it == str((self.case.top / path).resolve()) for it in names)
             self.require(line in lines_of(after) or is_reported, "a result is lost", path)
 
-    def compare_trees(self, before, edited, locals_, after, sizes_seen):
+    def compare_trees(self, steps, before, edited, locals_, after, sizes_seen):
         kept, local_lines = lines_of(after), [lines_of(it) for it in locals_]
         for line, path in lines_of(edited).items():
             was_seen = sizes_seen is None or len(edited[path]) in sizes_seen
@@ -86,10 +102,14 @@ class Comparison:
         for path in self.case.protected:
             path = str((self.case.top / path).resolve().relative_to(self.base))
             self.require(after.get(path) == before.get(path), "a protected file has changed", path)
+        archived = {Path(path).name: path for verb, _, path in steps if verb in ("rotate", "truncate")}
         for path in set().union(*locals_, edited):
             changed = {it.get(path) for it in locals_} - {edited.get(path)}
             is_local = (changed or {edited.get(path)}) == {after.get(path)}
-            self.require(is_local or self.is_named(self.base / path), "a result differs silently", path)
+            # A file that was left out cannot be archived.
+            source = archived.get(Path(path).name) if Path(path).parent.name.endswith("archive") else None
+            is_named = self.is_named(self.base / path) or source and self.is_left_out(source)
+            self.require(is_local or is_named, "a result differs silently", path)
 
 
 class Experiment:
@@ -156,7 +176,9 @@ class Experiment:
         sizes_seen = None if stage.interruption else {size for it in remote.values() for size in it["replaced"]}
         trees = [tree | edits for _, tree in local.values()]
         after = read_tree(self.base)
-        comparison.compare_trees(before, edited, trees, after, sizes_seen)
+        comparison.compare_trees(stage.steps, before, edited, trees, after, sizes_seen)
+        if len(door.items) == 1 and case.top != case.home:
+            comparison.compare_state(stage.steps, local[1][0], remote.get(1), (trees[0], after))
         for report in remote.values():
             comparison.find_results(report, after)
         return comparison.faults, said

@@ -3,7 +3,9 @@
 import glob
 import json
 import os
+import shutil
 import signal
+import sqlite3
 import sys
 import time
 from pathlib import Path
@@ -14,7 +16,43 @@ def place(base, path, home):
     return Path({"relative": "", "script": Path(__file__).parent, "absolute": home}[base], path)
 
 
-def perform(verb, path, text, replaced, written):
+def checkpoint(directory, _):
+    latest = directory / "latest"
+    n = int(latest.resolve().stem) + 1 if latest.exists() else 0
+    directory.mkdir(exist_ok=True)
+    (directory / f"{n}.pt").write_text(str(n))
+    (directory / f"{n - 2}.pt").unlink(missing_ok=True)
+    latest.unlink(missing_ok=True)
+    latest.symlink_to(f"{n}.pt")
+    return n
+
+
+def reshape(path, _):
+    """Turn a directory into a link, a link into a file, and anything else into a directory."""
+    if path.is_symlink():
+        path.unlink()
+        path.write_text("file")
+        return "file"
+    if path.is_dir():
+        shutil.rmtree(path)
+        path.symlink_to("lib/own.txt")
+        return "link"
+    path.unlink(missing_ok=True)
+    (path / "below").mkdir(parents=True)
+    (path / "below/f").write_text("directory")
+    return "directory"
+
+
+def insert(path, databases):
+    """The database stays open, so that an interruption finds its journal."""
+    databases.append(sqlite3.connect(path))
+    databases[-1].executescript("pragma journal_mode=wal; create table if not exists t(x); insert into t values(1)")
+    return databases[-1].execute("select count(*) from t").fetchone()[0]
+
+
+def perform(verb, path, text, replaced, written, databases):
+    if change := {"checkpoint": checkpoint, "reshape": reshape, "insert": insert}.get(verb):
+        return change(path, databases)
     if verb == "read":
         return path.read_text()
     if verb == "list":
@@ -27,6 +65,10 @@ def perform(verb, path, text, replaced, written):
     # The size tells whether this is the user's version. Reading it would be a step of its own.
     replaced.append(path.stat().st_size if path.is_file() else None)
     written.add(path)
+    if verb in ("rotate", "truncate") and path.exists():
+        archive = Path("../archive" if verb == "rotate" else "../.archive")
+        archive.mkdir(exist_ok=True)
+        (shutil.move if verb == "rotate" else shutil.copy)(path, archive / path.name)
     if verb == "rename":
         draft = path.with_name(path.name + ".new")
         draft.write_text(text)
@@ -39,17 +81,19 @@ def perform(verb, path, text, replaced, written):
 
 def run(plan, item):
     plan = json.loads(bytes.fromhex(plan))
-    seen, replaced, written = [], [], set()
+    seen, replaced, written, databases = [], [], set(), []
     own = f"result {plan['name']}.{item}."
     for n, (verb, base, path) in enumerate(plan["steps"]):
         try:
-            seen.append(perform(verb, place(base, path, plan["top"]), f"{own}{n}\n", replaced, written))
+            seen.append(perform(verb, place(base, path, plan["top"]), f"{own}{n}\n", replaced, written, databases))
         except OSError as error:
             seen.append({"error": type(error).__name__})
     if gate := plan.get("gate"):
         Path(gate, f"reached-{item}").touch()
         while not Path(gate, "open").exists():
             time.sleep(0.02)
+    for database in databases:
+        database.close()
     left = {line: str(it) for it in written if it.exists() for line in it.read_text().splitlines() if line.startswith(own)}
     return {"item": item, "seen": seen, "replaced": replaced, "left": left}
 

@@ -119,7 +119,7 @@ class Commands(Cluster):
             allot job fetch $id >&2; cat log; allot job hold $id >&2; soon "allot job fetch $id; test -e epoch"
             allot job release $id >&2; allot job wait $id >&2; cat log; ls -A | xargs""")
         self.assertEqual(printed, "starts at 0\nstarts at 0\nstarts at 8\n.allot-replaced log train.py\n")
-        self.assertIn("the earlier result epoch is replaced or deleted", said)
+        self.assertIn("epoch is replaced or deleted", said)
 
     def test_a_removed_job_returns_its_files_unless_they_are_discarded(self):
         self.write("train.py", TRAIN)
@@ -181,6 +181,48 @@ class Commands(Cluster):
             (allot job rm $id; allot job wait $id || :) >&2; cat state""")
         self.assertEqual(printed, "saved\n")
         self.assertIn("killed by SIGKILL, so a file that it was writing is incomplete", said)
+
+    def test_a_program_that_a_script_has_started_has_time_to_save_its_state(self):
+        self.write("train.py", TRAIN.replace("def save(*_):", "def save(*_):\n    time.sleep(3)"))
+        self.write("go.sh", "python3 train.py; echo done")
+        printed, said = self.sh("""id=$(submit -- sh go.sh); soon "allot logs $id | grep ready"
+            (allot job rm $id; allot job wait $id || :) >&2; cat epoch""")
+        self.assertEqual(printed, "8\n")
+        self.assertNotIn("killed", said)
+
+    def test_a_process_that_outlives_its_command_finishes_or_is_named(self):
+        # The child ends as soon as its parent has, like a `tee`.
+        self.write("brief.sh", "exec > >(cat > /dev/null; echo whole > out)")
+        self.write("long.sh", "sleep 600 &")
+        for command in ["allot run -- bash {}", "allot job run --wait -- bash {}", "allot map bash {} ::: 1"]:
+            printed, said = self.sh(f"{command.format('brief.sh')} >&2; cat out; rm out")
+            self.assertEqual(printed, "whole\n", said)
+            self.assertNotIn("outlived", said)
+            self.assertIn("processes that outlived the command were killed", self.sh(command.format("long.sh"))[1])
+
+    def test_a_fetched_file_goes_if_an_interrupted_run_has_deleted_it(self):
+        self.write("go.sh", """if [ ! -e second ]; then trap 'rm brief; touch second; exit 1' TERM
+            touch brief; echo ready; sleep 600 & wait; fi""")
+        printed, _ = self.sh("""id=$(submit -- sh go.sh); soon "allot logs $id | grep ready"; allot job fetch $id >&2; ls | xargs
+            (allot job hold $id; soon "! allot task list | grep -F $id.0"; allot job release $id; allot job wait $id) >&2; ls | xargs""")
+        self.assertEqual(printed, "brief go.sh\ngo.sh second\n")
+
+    def test_a_later_map_spares_the_other_versions_of_an_earlier_one(self):
+        self.write(".gitignore", "out*\n")
+        self.write("out", "mine\n")
+        self.write("go.sh", "echo $1 > out")
+        printed, _ = self.sh("allot map sh go.sh ::: a; allot map sh go.sh ::: b; cat out* | sort | xargs; test ! -e .allot-replaced")
+        self.assertEqual(printed, "a b mine\n")
+
+    def test_a_replaced_file_is_kept_privately_and_named_if_it_may_be_missed(self):
+        self.write("log", "mine\n")
+        self.write("data", "old\n")
+        _, said = self.sh("allot run -- sh -c 'echo new > data; touch .backup.part'; rm .backup.part")
+        self.assertNotIn("note", said)
+        _, said = self.sh("allot run -- sh -c 'mv log ..; touch log'")
+        self.assertIn("log is replaced or deleted; its earlier version stays in .allot-replaced/", said)
+        printed, _ = self.sh("cat .allot-replaced/*/{data,log}; stat -c %a .allot-replaced/* | uniq")
+        self.assertEqual(printed, "old\nmine\n700\n")
 
     def test_a_command_can_delete_earlier_results_but_no_file_of_the_user(self):
         self.write("make.sh", "mkdir -p d/e kept; touch a edited d/e/b kept/c")
@@ -345,6 +387,16 @@ class Executor(Cluster):
             """)
         self.assertEqual(printed, "True []\n")
         self.assertIn("mine.log has changed, but is left out (ignored)", said)
+
+    def test_the_other_version_of_a_conflict_has_one_note(self):
+        self.write(".gitignore", "out*\n")
+        self.write("out", "mine")
+        _, said = self.python("""
+            with Executor(1, cpus=0.1, mem=128) as pool:
+                pool.submit(Path("out").write_text, "theirs").result()
+                pool.submit(int).result()
+            """)
+        self.assertEqual(said.count("out.~"), 1, said)
 
     def test_the_user_hears_that_workers_keep_an_edited_module(self):
         self.write("helper.py", "def value(): return 1")

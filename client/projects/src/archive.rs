@@ -31,7 +31,7 @@ pub struct ResultHeader {
     #[prost(bytes = "vec", tag = "4")]
     pub target: Vec<u8>,
     /// Its contents in the manifest, if it was there. A deletion has an empty one if its directory
-    /// is deleted too, which then gets the only note.
+    /// is deleted too, or something else takes its name, which then gets the only note.
     #[prost(bytes = "vec", optional, tag = "5")]
     pub base: Option<Vec<u8>>,
     /// Why it does not come back.
@@ -129,6 +129,14 @@ impl ResultHeader {
         Self {
             path: REMARK_NAME.to_owned(),
             skipped: Some(text),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn deletion(path: Vec<u8>, has_note: bool) -> Self {
+        Self {
+            path,
+            base: (!has_note).then(Vec::new),
             ..Self::default()
         }
     }

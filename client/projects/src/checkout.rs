@@ -15,8 +15,6 @@ pub struct Checkout {
     manifest: Arc<Manifest>,
     /// It is made when it is first needed, because most tasks take another checkout instead.
     tree: Option<TrackedTree>,
-    /// What the interrupted run of the current task has created.
-    pub(crate) resumed: Vec<Vec<u8>>,
 }
 
 impl Checkout {
@@ -25,7 +23,6 @@ impl Checkout {
         Self {
             manifest,
             tree: None,
-            resumed: Vec::new(),
         }
     }
 
@@ -58,7 +55,6 @@ impl Checkout {
         manifest: &Arc<Manifest>,
         read: &dyn Fn(Digest) -> io::Result<Vec<u8>>,
     ) -> io::Result<usize> {
-        self.resumed.clear();
         if manifest.id() != self.manifest.id() {
             self.manifest = Arc::clone(manifest);
             self.tree().expect_manifest(manifest);

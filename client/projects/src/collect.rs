@@ -1,21 +1,15 @@
 //! Reads a checkout: its changes as an archive of results, and whether the rest is intact.
 
-use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufWriter, Read as _, Write};
+use std::io::{self, BufWriter, Write};
 
 use allotment_files::internal::{Draft, FileMode};
-use rustix::fs::OFlags;
 
 use crate::archive::{self, ResultHeader};
 use crate::checkout::Checkout;
-use crate::files::{self, FileStamp};
+use crate::returned::ReturnedPaths;
 use crate::task::RESULTS_FILE;
 use crate::tracked::{WHOLE, open_result};
-
-/// The sandbox file with the new paths that were fetched while the task ran. A NUL ends each.
-const FETCHED_FILE: &[u8] = b".allot.fetched";
-const FETCHED_LEN_MAX: u64 = 16 << 20;
 
 /// As [`Checkout::write_results`], with `remarks` for the user.
 ///
@@ -27,7 +21,7 @@ pub fn write_results(
     sandbox: &File,
     remarks: Vec<String>,
 ) -> io::Result<bool> {
-    let changes = checkout.changes(root, remarks, &fetched_paths(sandbox))?;
+    let changes = checkout.changes(root, remarks, &ReturnedPaths::read(sandbox))?;
     if changes.is_empty() {
         return Ok(false);
     }
@@ -46,34 +40,10 @@ pub fn stream_results(
     sandbox: &File,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let fetched = fetched_paths(sandbox);
-    let changes = checkout.changes(root, Vec::new(), &fetched)?;
-    let is_new = |it: &&ResultHeader| {
-        let is_known = fetched.contains(&it.path) || checkout.manifest().get(&it.path).is_some();
-        it.mode != 0 && it.skipped.is_none() && !is_known
-    };
-    let paths = changes
-        .iter()
-        .filter(is_new)
-        .flat_map(|it| it.path.iter().copied().chain([0]));
-    let paths = Vec::from_iter(paths);
-    let _exists = files::create_entry(sandbox, FETCHED_FILE, 0o600);
-    let list = files::open_entry(sandbox, FETCHED_FILE, OFlags::WRONLY | OFlags::APPEND);
-    let _disk_is_full = list.and_then(|mut it| it.write_all(&paths));
+    let returned = ReturnedPaths::read(sandbox);
+    let changes = checkout.changes(root, Vec::new(), &returned)?;
+    returned.add(sandbox, checkout.manifest(), &changes);
     write_archive(root, changes, out)
-}
-
-fn fetched_paths(sandbox: &File) -> BTreeSet<Vec<u8>> {
-    let mut bytes = Vec::new();
-    let list = files::open_entry(sandbox, FETCHED_FILE, OFlags::RDONLY);
-    let _never_fetched = list.and_then(|it| it.take(FETCHED_LEN_MAX).read_to_end(&mut bytes));
-    let paths = bytes
-        .split_inclusive(|it| *it == 0)
-        .filter_map(|it| it.strip_suffix(&[0]));
-    paths
-        .filter(|it| files::is_enclosed(it))
-        .map(<[u8]>::to_vec)
-        .collect()
 }
 
 fn write_archive(root: &File, changes: Vec<ResultHeader>, out: &mut dyn Write) -> io::Result<()> {
@@ -102,22 +72,10 @@ impl Checkout {
         &mut self,
         root: &File,
         remarks: Vec<String>,
-        fetched: &BTreeSet<Vec<u8>>,
+        returned: &ReturnedPaths,
     ) -> io::Result<Vec<ResultHeader>> {
         let mut changes = Vec::from_iter(remarks.into_iter().map(ResultHeader::remark));
-        // The user already has these, so their deletion is news.
-        let known = BTreeSet::from_iter(self.resumed.iter().chain(fetched));
-        let is_gone = |path: &&Vec<u8>| FileStamp::at(root, path).is_ok_and(|it| it.is_none());
-        changes.extend(
-            known
-                .into_iter()
-                .rev()
-                .filter(is_gone)
-                .map(|path| ResultHeader {
-                    path: path.clone(),
-                    ..ResultHeader::default()
-                }),
-        );
+        changes.extend(returned.deletions(root));
         changes.extend(self.tree().changes(root, &[WHOLE])?);
         Ok(changes)
     }

@@ -10,9 +10,10 @@
 //! - The queue and the agents store the contents in [`packs`]. A [`task`] says where to get them.
 //! - A `tracked` directory shows what a command has changed, and `watch` where to look. An agent's is
 //!   a [`checkout`] in a `place`. `collect` puts its changes into an `archive`, from which a job can
-//!   `resume`. The agent keeps a project's Python environment in a [`cache`].
+//!   `resume`. `returned` lists what the user has had before, and `leftovers` says when a command has
+//!   ended. The agent keeps a project's Python environment in a [`cache`].
 //! - `results` writes the changes into the user's directory, with a `result_mark` of their
-//!   [`delivery`], and with `notes`. `replaced` keeps the earlier results that it removes.
+//!   [`delivery`], and with `notes`. `replaced` keeps the versions that it removes.
 //!
 //! `files` has the shared system calls.
 
@@ -32,6 +33,7 @@ pub mod digest;
 mod files;
 mod git;
 mod ignore_files;
+mod leftovers;
 mod live;
 pub mod manifest;
 mod named_files;
@@ -44,6 +46,7 @@ mod replaced;
 mod result_mark;
 mod results;
 mod resume;
+mod returned;
 pub mod selection;
 mod size;
 pub mod snapshot;
@@ -56,6 +59,7 @@ mod watch;
 pub mod internal {
     pub use crate::archive::{DataChecksum, MAGIC, ResultHeader, archive_end, file_header};
     pub use crate::collect::{stream_results, verify, write_results};
+    pub use crate::leftovers::{LEFTOVERS_FILE, LEFTOVERS_REMARK, LEFTOVERS_TIME};
     pub use crate::live::LiveProject;
     pub use crate::named_files::{ENTRY_LEN, NamedFile, NamedFiles, followed_links};
     pub use crate::notes::{ResultNote, ResultReport};

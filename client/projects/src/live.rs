@@ -218,13 +218,7 @@ impl LiveProject {
             let _deleted_since = selection.add_named(path);
         }
         for path in self.results.range(top.to_owned()..).take_while(is_within) {
-            // A link that a call has made must not bring other files of the user.
-            let is_link = |it: &Path| {
-                selection.root.join(it).is_symlink() && !selection.followed.contains(it)
-            };
-            if !path.ancestors().any(is_link) {
-                let _deleted_since = selection.add_named(path);
-            }
+            let _deleted_since = selection.add_result(path);
         }
         // A result that a link has blocked has had its note.
         let is_blocked = self.delivered.contains(top)
@@ -268,6 +262,7 @@ impl LiveProject {
         let is_hidden = path.iter().any(|it| it.as_bytes().starts_with(b"."));
         if is_hidden && cause != OmissionCause::Secret
             || cause == OmissionCause::Internal
+            || (path.iter()).any(|it| omission::is_other_version(it.as_bytes()))
             || self.left_out.len() > LEFT_OUT_MAX
             || !self.left_out.insert(path.to_owned())
         {

@@ -18,11 +18,13 @@ pub enum ResultNote {
     Hidden(PathBuf, PathBuf),
     #[error("{} is saved as {}, because you have a file or a link in the place of one of its directories", .0.display(), .1.display())]
     Blocked(PathBuf, PathBuf),
+    #[error("{} is saved as {}, because you still have a directory of that name", .0.display(), .1.display())]
+    Directory(PathBuf, PathBuf),
     #[error("{} stays, because it is outside the project, behind a link; the command's version is {}", .0.display(), .1.display())]
     Outside(PathBuf, PathBuf),
     #[error("{} stays, because your journal beside it would damage the command's version, which is {}; close the database before you submit", .0.display(), .1.display())]
     Journal(PathBuf, PathBuf),
-    #[error("the earlier result {} is replaced or deleted{}, and stays in {} for {KEPT_DAYS} days", path.display(), with_others(*n_others), directory.display())]
+    #[error("{} is replaced or deleted{}; its earlier version stays in {} for {KEPT_DAYS} days", path.display(), with_others(*n_others), directory.display())]
     Replaced {
         path: PathBuf,
         n_others: usize,

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::fs::File;
 
+use allotment_files::internal::is_draft;
+
 use crate::files::{self, FileStamp};
 
 /// Our own temporary files start with this.
@@ -74,11 +76,16 @@ impl fmt::Display for OmissionCause {
 }
 
 /// Whether a file or directory travels in neither direction. The output of other jobs may be
-/// arriving in hidden `.part` files.
+/// arriving in drafts.
 pub(crate) fn is_internal(name: &[u8]) -> bool {
     matches!(name, b".git" | b".hg" | b".svn" | b"__pycache__")
         || name.starts_with(TEMPORARY_PREFIX.as_bytes())
-        || name.starts_with(b".") && name.ends_with(b".part")
+        || str::from_utf8(name).is_ok_and(is_draft)
+}
+
+/// Whether a name is that of the other version of a conflict, or of an editor's backup.
+pub(crate) fn is_other_version(name: &[u8]) -> bool {
+    name.ends_with(b"~")
 }
 
 pub(crate) fn has_secret_name(path: &[u8]) -> bool {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::files::{self, as_path};
 use crate::manifest::{Manifest, ManifestEntry};
-use crate::omission::OmissionCause;
+use crate::omission::{self, OmissionCause};
 use crate::origin::ProjectOrigin;
 use crate::task::PROJECT_DIRECTORY;
 
@@ -22,13 +22,29 @@ const INCOMPLETE_MAX: usize = 16;
 /// How many paths a remark names.
 const NAMED_MAX: usize = 3;
 /// The starts of the names that the agent, the queue and workers create in a running task's sandbox.
-const SANDBOX_PREFIXES: [&str; 6] = [
+const SANDBOX_PREFIXES: [&str; 7] = [
+    ".",
     "_condor_",
     "containers",
     "make-way",
     "stderr",
     "stdout",
     "work-",
+];
+/// Programs keep their caches and settings in these, and the project is often in a home directory.
+const HOME_ENTRIES: [&[u8]; 12] = [
+    b".cache",
+    b".conda",
+    b".config",
+    b".cupy",
+    b".ipython",
+    b".java",
+    b".keras",
+    b".local",
+    b".npm",
+    b".nv",
+    b".triton",
+    b".wget-hsts",
 ];
 
 /// A directory above the project that exists only for the task.
@@ -98,9 +114,8 @@ pub(crate) fn mark_incomplete(
         .filter(|(_, it)| matches!(it, Ignored | OutsideLink))
     {
         // Tools list their own caches, and Python lists the top of every project.
-        let is_hidden = path
-            .iter()
-            .any(|it| it.as_encoded_bytes().starts_with(b"."));
+        let is_hidden = (path.iter().map(|it| it.as_encoded_bytes()))
+            .any(|it| it.starts_with(b".") || omission::is_other_version(it));
         let own = position(entries, path);
         let Some(at) = own.or_else(|| position(entries, path.parent()?)) else {
             continue;
@@ -220,7 +235,6 @@ impl ProjectPlace {
 }
 
 impl OutsideDirectory {
-    /// Programs keep their caches and settings in hidden entries.
     fn list(&self, sandbox: &File) -> io::Result<BTreeSet<Vec<u8>>> {
         let path = self.in_sandbox.as_os_str().as_encoded_bytes();
         let is_own = |name: &[u8]| {
@@ -232,7 +246,7 @@ impl OutsideDirectory {
         let directory = files::open_directory(sandbox, path)?;
         let names = files::list(&directory)?.flatten();
         Ok(names
-            .filter(|it| !it.starts_with(b".") && !is_own(it))
+            .filter(|it| !HOME_ENTRIES.contains(&&it[..]) && !is_own(it))
             .collect())
     }
 }

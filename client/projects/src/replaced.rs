@@ -1,4 +1,4 @@
-//! The earlier results whose names later ones have taken, in a directory for each submission.
+//! The versions whose names results have taken, in a directory for each submission.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -17,10 +17,21 @@ pub(crate) fn directory_of(submitted_ns: u64) -> Vec<u8> {
     files::join(DIRECTORY, seconds.to_string().as_bytes())
 }
 
-/// Keeps the directory out of `git status`.
-pub(crate) fn hide_from_git(root: &File) -> io::Result<()> {
-    let directory = files::open_entry(root, DIRECTORY, OFlags::DIRECTORY)?;
-    files::create_entry(&directory, b".gitignore", 0o666)?.write_all(b"*\n")
+/// Creates that directory or renews its time, which says when it expires, and returns its path.
+pub(crate) fn create(root: &File, submitted_ns: u64) -> io::Result<Vec<u8>> {
+    let path = directory_of(submitted_ns);
+    if rustix::fs::mkdirat(root, DIRECTORY, files::permissions(0o777)).is_ok() {
+        let directory = files::open_entry(root, DIRECTORY, OFlags::DIRECTORY)?;
+        files::create_entry(&directory, b".gitignore", 0o666)?.write_all(b"*\n")?;
+    }
+    let (parent, name) = (
+        files::open_directory(root, DIRECTORY)?,
+        files::split(&path).1,
+    );
+    // A file in it may come from a directory that other users cannot enter.
+    let _exists = rustix::fs::mkdirat(&parent, name, files::permissions(0o700));
+    files::touch(&files::open_entry(&parent, name, OFlags::DIRECTORY)?)?;
+    Ok(path)
 }
 
 /// Deletes what has been kept for long enough. `now_ns` is a time of the same file system.

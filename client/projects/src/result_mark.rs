@@ -3,13 +3,17 @@
 use std::fs::File;
 use std::path::Path;
 
-use rustix::fs::{OFlags, XattrFlags};
+use rustix::fs::{FileType, OFlags, XattrFlags};
 
 use crate::delivery::ResultOrigin;
 use crate::digest::read_chunks;
 use crate::files;
 
 const ATTRIBUTE: &str = "user.allot.result";
+/// A link cannot have an attribute, so its directory has a line for it, the newest first.
+const LINKS_ATTRIBUTE: &str = "user.allot.links";
+/// This holds about 30 links. On ext4, all attributes of a directory share 4 KiB.
+const LINKS_LEN_MAX: usize = 2048;
 
 /// Marks a file with these `contents`, as in a manifest. It fails silently, because a later result
 /// then only keeps both versions.
@@ -25,18 +29,53 @@ pub(crate) fn read(file: &File, contents: &[u8]) -> Option<ResultOrigin> {
     ResultOrigin::from_mark(&mark[..len], contents)
 }
 
+/// The start of a link's line.
+fn link_key(name: &[u8]) -> String {
+    format!("{:08x} ", crc32fast::hash(name))
+}
+
+fn link_marks(directory: &File) -> String {
+    let mut marks = [0; LINKS_LEN_MAX];
+    let len = rustix::fs::fgetxattr(directory, LINKS_ATTRIBUTE, &mut marks[..]).unwrap_or(0);
+    String::from_utf8_lossy(&marks[..len]).into_owned()
+}
+
+/// As [`write()`], for a directory's link.
+pub(crate) fn write_on_link(directory: &File, name: &[u8], origin: &ResultOrigin, target: &[u8]) {
+    let (key, others) = (link_key(name), link_marks(directory));
+    let mut marks = format!("{key}{}\n", origin.mark(target));
+    for line in others.split_inclusive('\n') {
+        if !line.starts_with(&key) && marks.len() + line.len() <= LINKS_LEN_MAX {
+            marks += line;
+        }
+    }
+    let (marks, flags) = (marks.as_bytes(), XattrFlags::empty());
+    let _ = rustix::fs::fsetxattr(directory, LINKS_ATTRIBUTE, marks, flags);
+}
+
+/// As [`read`], for a directory's link.
+pub(crate) fn read_on_link(directory: &File, name: &[u8], target: &[u8]) -> Option<ResultOrigin> {
+    let (key, marks) = (link_key(name), link_marks(directory));
+    let mark = marks.lines().find_map(|it| it.strip_prefix(&key))?;
+    ResultOrigin::from_mark(mark.as_bytes(), target)
+}
+
 /// Marks a directory that has results in it or below it.
 pub(crate) fn write_on_directory(directory: &File) {
     let _ = rustix::fs::fsetxattr(directory, ATTRIBUTE, b"", XattrFlags::CREATE);
 }
 
-/// Whether this file has been a result, or this directory has had one.
+/// Whether this file has been a result, or this directory has had one. It is not opened.
 pub(crate) fn is_on(path: &Path) -> bool {
     rustix::fs::lgetxattr(path, ATTRIBUTE, &mut [0; 0][..]).is_ok()
 }
 
-/// As [`is_on`], for a directory's entry.
-pub(crate) fn is_at(directory: &File, name: &[u8]) -> bool {
+/// As [`is_on`], for a directory's entry, which may be a link.
+pub(crate) fn is_at(directory: &File, name: &[u8], kind: FileType) -> bool {
+    if kind.is_symlink() {
+        let target = files::read_link(directory, name);
+        return target.is_ok_and(|it| read_on_link(directory, name, &it).is_some());
+    }
     let file = files::open_entry(directory, name, OFlags::RDONLY);
     file.is_ok_and(|it| rustix::fs::fgetxattr(it, ATTRIBUTE, &mut [0; 0][..]).is_ok())
 }

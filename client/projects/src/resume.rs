@@ -5,6 +5,7 @@ use std::io::{self, Read};
 
 use crate::archive::{self, EntryData, ResultHeader};
 use crate::checkout::Checkout;
+use crate::returned::ReturnedPaths;
 use crate::tracked::FileVersion;
 
 /// The interrupted run's archive of results, in the next run's sandbox.
@@ -14,8 +15,13 @@ pub const RESUMED_FILE: &str = ".allot.resumed";
 ///
 /// # Errors
 /// The archive is damaged, or the directory cannot be changed.
-pub fn resume(checkout: &mut Checkout, root: &File, archive: &mut dyn Read) -> io::Result<()> {
-    let manifest = checkout.manifest().clone();
+pub fn resume(
+    checkout: &mut Checkout,
+    root: &File,
+    sandbox: &File,
+    archive: &mut dyn Read,
+) -> io::Result<()> {
+    let (manifest, mut changes) = (checkout.manifest().clone(), Vec::new());
     if archive::read_start(archive)? {
         while let Some(change) = ResultHeader::read(archive)? {
             let mut data = EntryData::new(archive, change.len)?;
@@ -23,17 +29,16 @@ pub fn resume(checkout: &mut Checkout, root: &File, archive: &mut dyn Read) -> i
                 mode: change.mode,
                 len: change.len,
                 modified_ns: change.modified_ns,
-                contents: Some(change.target),
+                contents: Some(change.target.clone()),
             };
             if change.skipped.is_none() {
                 (checkout.tree()).repeat(root, &change.path, version, &mut data)?;
-                if change.mode != 0 && manifest.get(&change.path).is_none() {
-                    checkout.resumed.push(change.path);
-                }
             }
             io::copy(&mut data, &mut io::sink())?;
+            changes.push(change);
         }
     }
+    ReturnedPaths::read(sandbox).add(sandbox, &manifest, &changes);
     checkout.tree().expect_manifest(&manifest);
     Ok(())
 }

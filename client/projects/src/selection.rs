@@ -79,18 +79,20 @@ struct Listing {
     /// The directories that are still to be listed, with the rules above each and their verdict.
     pending: Vec<(Vec<u8>, IgnoreFiles, IgnoreVerdict)>,
     /// The small earlier results that Git ignores.
-    results: Vec<(Vec<u8>, FileStamp)>,
+    results: Vec<(Vec<u8>, SelectedEntry)>,
     /// The entries of the directories that are listed only for such results.
     n_examined: usize,
     rules: ListedRules,
 }
 
 impl Listing {
-    /// Whether an ignored directory may have earlier results, and is small enough to be listed.
+    /// Whether an ignored directory that may have earlier results is small enough to be listed.
     fn examines(&mut self, directory: &Path) -> bool {
         let room = RESULT_ENTRIES_MAX - self.n_examined;
-        let n_entries = result_mark::is_on(directory).then(|| directory.read_dir().ok());
-        let n_entries = n_entries.flatten().map(|it| it.take(room + 1).count());
+        let n_entries = directory
+            .read_dir()
+            .ok()
+            .map(|it| it.take(room + 1).count());
         let n_entries = n_entries.filter(|n| *n <= room && !directory.join(".git").exists());
         n_entries.inspect(|n| self.n_examined += n).is_some()
     }
@@ -135,9 +137,9 @@ impl Selection {
             added.map_err(|error| ProjectError::Read { path, error })?;
         }
         self.add_pending(&mut listing)?;
-        for (path, stamp) in listing.results {
+        for (path, entry) in listing.results {
             self.omitted.remove(as_path(&path));
-            self.entries.insert(path, stamp.into());
+            self.entries.insert(path, entry);
         }
         listed.extend(listing.rules);
         Ok(())
@@ -226,9 +228,15 @@ impl Selection {
         let verdict = rules.verdict(&absolute, is_directory);
         let is_forced = verdict == IgnoreVerdict::Forced;
         let is_ignored = matches!(verdict, IgnoreVerdict::Ignored | IgnoreVerdict::Excluded);
-        // The other version of a conflict has a name that ends with a tilde.
-        let may_be_result =
-            verdict == IgnoreVerdict::Ignored && link.is_none() && !name.ends_with(b"~");
+        let is_result = || {
+            verdict == IgnoreVerdict::Ignored
+                && !omission::is_other_version(name)
+                && match stamp.kind() {
+                    FileType::Symlink => result_mark::is_at(parent, name, FileType::Symlink),
+                    _ => result_mark::is_on(&absolute),
+                }
+        };
+        let target = link.flatten().unwrap_or_default();
         let has_exception = || is_directory && rules.has_exception_below(&absolute, verdict);
         let cause = match built_in_cause(parent, &path, stamp, || is_forced) {
             Some(cause) => Some(cause),
@@ -239,11 +247,11 @@ impl Selection {
                 })
             }
             None if !is_ignored || has_exception() => None,
-            None if is_directory && may_be_result && listing.examines(&absolute) => None,
+            None if is_directory && is_result() && listing.examines(&absolute) => None,
             None => {
-                let is_small = stamp.kind().is_file() && stamp.len <= RESULT_LEN_MAX;
-                if may_be_result && is_small && result_mark::is_on(&absolute) {
-                    listing.results.push((path.clone(), stamp));
+                if !is_directory && stamp.len <= RESULT_LEN_MAX && is_result() {
+                    let target = target.clone();
+                    (listing.results).push((path.clone(), SelectedEntry { stamp, target }));
                 }
                 Some(OmissionCause::Ignored)
             }
@@ -258,24 +266,23 @@ impl Selection {
         }
         // An ignored directory is sent empty, because programs expect the one for their output.
         if cause.is_none_or(|it| it == OmissionCause::Ignored && is_directory) {
-            let target = link.flatten().unwrap_or_default();
             self.entries.insert(path, SelectedEntry { stamp, target });
         }
         Ok(())
     }
 
     /// Adds the newest of these earlier results, as far as the project has room for them.
-    fn add_results(&mut self, mut results: Vec<(Vec<u8>, FileStamp)>) {
+    fn add_results(&mut self, mut results: Vec<(Vec<u8>, SelectedEntry)>) {
         let files = self.entries.values().filter(|it| it.stamp.kind().is_file());
         let len: u64 = files.map(|it| it.stamp.len).sum();
         let mut room = RESULTS_LEN_MAX.min(PROJECT_LEN_MAX.saturating_sub(len));
-        results.sort_by_key(|(_, stamp)| Reverse((stamp.modified_ns, stamp.inode)));
+        results.sort_by_key(|(_, it)| Reverse((it.stamp.modified_ns, it.stamp.inode)));
         results.truncate(RESULT_ENTRIES_MAX.min(ENTRIES_MAX.saturating_sub(self.entries.len())));
-        for (path, stamp) in results {
-            if let Some(left) = room.checked_sub(stamp.len) {
+        for (path, entry) in results {
+            if let Some(left) = room.checked_sub(entry.stamp.len) {
                 room = left;
                 self.omitted.remove(as_path(&path));
-                self.entries.entry(path).or_insert_with(|| stamp.into());
+                self.entries.entry(path).or_insert(entry);
             }
         }
     }
@@ -326,6 +333,28 @@ impl Selection {
             if self.add_entry(&parent, &path)?.is_none() {
                 break;
             }
+        }
+        Ok(())
+    }
+
+    /// Adds what a command has written. A link that it has made must not bring other files of the user.
+    pub(crate) fn add_result(&mut self, path: &Path) -> io::Result<()> {
+        let is_link = |it: &Path| self.root.join(it).is_symlink() && !self.followed.contains(it);
+        if path.ancestors().skip(1).any(is_link) {
+            return Ok(());
+        }
+        if !is_link(path) {
+            return self.add_named(path);
+        }
+        let bytes = path.as_os_str().as_bytes();
+        let parent = files::split(bytes).0;
+        self.add_named(as_path(parent))?;
+        if let Some(target) = self.link_within(bytes)
+            && (parent.is_empty() || self.entries.contains_key(parent))
+        {
+            let stamp = rustix::fs::lstat(self.root.join(path))?.into();
+            self.omitted.remove(path);
+            (self.entries).insert(bytes.to_owned(), SelectedEntry { stamp, target });
         }
         Ok(())
     }

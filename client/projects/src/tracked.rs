@@ -283,7 +283,7 @@ impl TrackedTree {
     /// # Errors
     /// The directory cannot be read.
     pub fn changes(&mut self, root: &File, scopes: &[&[u8]]) -> io::Result<Vec<ResultHeader>> {
-        let (mut changes, mut differing) = (Vec::new(), BTreeSet::new());
+        let (mut changes, mut deletions, mut differing) = (Vec::new(), Vec::new(), BTreeSet::new());
         self.expire();
         self.n_listings += 1;
         for scope in scopes {
@@ -299,7 +299,11 @@ impl TrackedTree {
                     }
                 }
                 add_scope(&mut differing, found.path);
-                let change = describe(found, entry.map(|it| &it.version))?;
+                let base = entry.map(|it| &it.version);
+                if base.is_some_and(|it| it.kind().is_dir() != found.stamp.kind().is_dir()) {
+                    deletions.push(ResultHeader::deletion(found.path.to_owned(), false));
+                }
+                let change = describe(found, base)?;
                 let change =
                     change.filter(|it| it.skipped.is_none() || !self.skipped.contains(&it.path));
                 let is_sent = change.as_ref().is_some_and(|it| it.skipped.is_none());
@@ -307,23 +311,20 @@ impl TrackedTree {
                 Ok(is_sent)
             })?;
         }
-        let mut deletions = Vec::new();
         for scope in scopes {
             for path in self.unlisted(scope) {
                 let parent = self.entries.get(files::split(path).0);
                 let is_highest =
                     path == scope || parent.is_none_or(|it| it.listing == self.n_listings);
-                deletions.push(ResultHeader {
-                    path: path.clone(),
-                    base: (!is_highest).then(Vec::new),
-                    ..ResultHeader::default()
-                });
+                deletions.push(ResultHeader::deletion(path.clone(), is_highest));
                 add_scope(&mut differing, path);
             }
         }
         (self.differing, self.knows_differing) = (differing, true);
         // A directory follows its entries, and a database the deletion of its journal.
-        Ok(deletions.into_iter().rev().chain(changes).collect())
+        deletions.sort_by(|a, b| b.path.cmp(&a.path));
+        deletions.append(&mut changes);
+        Ok(deletions)
     }
 
     /// Expects nothing at or below a path.

@@ -59,7 +59,9 @@ impl DirectoryWatcher {
         while let Ok(event) = events.next() {
             // A file in a new directory has no event of its own.
             self.has_opened = self.has_opened.map(|_| true);
-            if event.events().contains(ReadFlags::OPEN) {
+            // A directory's own attributes say nothing about its entries.
+            let is_own = event.events().contains(ReadFlags::ATTRIB) && event.file_name().is_none();
+            if is_own || event.events().contains(ReadFlags::OPEN) {
                 continue;
             }
             // An overflow of the queue belongs to no directory.

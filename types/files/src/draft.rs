@@ -74,7 +74,10 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
 
 /// Whether a file name has the form of a draft's.
 pub fn is_draft(name: &str) -> bool {
-    name.starts_with('.') && name.ends_with(SUFFIX)
+    let stem = name
+        .strip_prefix('.')
+        .and_then(|it| it.strip_suffix(SUFFIX));
+    (stem.and_then(|it| it.rsplit_once('.'))).is_some_and(|(_, n)| n.parse::<u32>().is_ok())
 }
 
 /// The next contents of a file, for a caller that streams them or sets further attributes.

@@ -13,9 +13,9 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use allotment_proto::output_files::{HIDDEN, PLAIN};
 use allotment_types::Timestamp;
 use nix::errno::Errno;
-use nix::fcntl::{AT_FDCWD, FcntlArg, OFlag, fcntl, openat, renameat};
+use nix::fcntl::{AT_FDCWD, AtFlags, FcntlArg, OFlag, fcntl, openat, renameat};
 use nix::sys::prctl;
-use nix::sys::stat::Mode;
+use nix::sys::stat::{Mode, fstatat};
 use nix::unistd::{Gid, Uid, UnlinkatFlags, fchown, pipe2, read, unlinkat};
 
 use super::super::sys;
@@ -180,6 +180,19 @@ impl TaskLogs {
 
     pub(super) fn on_input_attached(&mut self) {
         self.input.take_if(|(_, closes)| *closes);
+    }
+
+    /// Whether the sandbox has an entry of this name.
+    pub(super) fn sandbox_has(&self, name: &str) -> bool {
+        let has = |it: &CapturedStream| fstatat(&it.directory, name, AtFlags::AT_SYMLINK_NOFOLLOW);
+        self.streams.first().is_some_and(|it| has(it).is_ok())
+    }
+
+    /// Leaves an empty file in the sandbox.
+    pub(super) fn mark_sandbox(&self, name: &str) {
+        if let Some(stream) = self.streams.first() {
+            let _disk_is_full = create(stream.directory.as_fd(), name, stream.owner);
+        }
     }
 
     /// The pipes to poll.

@@ -3,7 +3,10 @@
 
 use std::collections::BTreeSet;
 use std::os::fd::{AsFd, RawFd};
+use std::time::Duration;
 
+use allotment_projects::internal::{LEFTOVERS_FILE, LEFTOVERS_TIME};
+use allotment_projects::task::MANIFEST_FILE;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal, kill};
@@ -64,6 +67,13 @@ pub(super) struct SignalPolicy {
     pub(super) stop_signal: Option<i32>,
 }
 
+impl SignalPolicy {
+    /// A sender outside this PID namespace appears as PID 0.
+    const fn accepts(self, sender: libc::pid_t) -> bool {
+        !self.only_outside || sender == 0
+    }
+}
+
 impl SignalScope {
     /// Forwards SIGTERM.
     fn terminate(self, main: Pid) {
@@ -102,6 +112,10 @@ pub(in super::super) fn reap_ended(mut on_ended: impl FnMut(&ReapedChild)) -> bo
 
 /// Reaps children until `main` has exited, then kills and reaps the remaining ones. Returns the
 /// wait status of `main` and the total resource usage.
+///
+/// In a task that returns a project's files, the remaining ones may go on for a moment. After
+/// SIGTERM they have the whole grace period, because a script's shell exits before its program has
+/// saved its state.
 pub(super) fn supervise_main_process(
     main: Pid,
     scope: SignalScope,
@@ -114,6 +128,7 @@ pub(super) fn supervise_main_process(
     }
     let mut main_status = None;
     let mut usage = ReapedUsage::default();
+    let (mut time_left, mut is_killing) = (LEFTOVERS_TIME, false);
     loop {
         let any_left = reap_ended(|reaped| {
             usage.add(&reaped.usage);
@@ -127,6 +142,15 @@ pub(super) fn supervise_main_process(
             return (main_status.unwrap_or(libc::SIGKILL), usage);
         }
         if let Some(status) = main_status {
+            if let Some(logs) = &mut logs
+                && !std::mem::replace(&mut is_killing, true)
+                && logs.sandbox_has(MANIFEST_FILE)
+            {
+                if !await_leftovers((&signals, policy), logs, time_left, &mut usage) {
+                    logs.mark_sandbox(LEFTOVERS_FILE);
+                }
+                continue;
+            }
             // As with Mesos' command executor, a task ends with its main process, and its remaining
             // processes are killed. This repeats to catch processes forked in the meantime.
             scope.kill(main);
@@ -139,7 +163,7 @@ pub(super) fn supervise_main_process(
             continue;
         }
         if let Some(logs) = &mut logs
-            && pump_until_signal(&signals, logs).is_err()
+            && pump_until_signal(&signals, logs, Duration::MAX).is_err()
         {
             // If output and signals cannot be awaited together, detecting the task's exit has
             // priority.
@@ -148,14 +172,17 @@ pub(super) fn supervise_main_process(
         let Ok((signal, sender)) = sys::wait_signal(&signals) else {
             continue;
         };
-        // A sender outside this PID namespace appears as PID 0.
-        let is_accepted = !policy.only_outside || sender == 0;
+        let is_accepted = policy.accepts(sender);
         if signal == TERMINATE as i32 && is_accepted {
             match policy.stop_signal {
                 Some(signal) => sys::kill_by_number(main, signal),
-                None => scope.terminate(main),
+                None => {
+                    scope.terminate(main);
+                    time_left = Duration::MAX;
+                }
             }
         } else if signal == DESTROY as i32 && is_accepted {
+            is_killing = true;
             scope.kill(main);
         } else if signal == INPUT_ATTACHED as i32
             && is_accepted
@@ -164,6 +191,26 @@ pub(super) fn supervise_main_process(
             logs.on_input_attached();
         }
     }
+}
+
+/// Copies the output of the processes that have outlived the main one, and returns whether they
+/// have ended within `time` and before the container is destroyed.
+fn await_leftovers(
+    (signals, policy): (&SigSet, SignalPolicy),
+    logs: &mut TaskLogs,
+    time: Duration,
+    usage: &mut ReapedUsage,
+) -> bool {
+    let deadline = sys::since_boot().saturating_add(time);
+    let is_destroy = |(signal, sender)| signal == DESTROY as i32 && policy.accepts(sender);
+    while reap_ended(|reaped| usage.add(&reaped.usage)) {
+        if pump_until_signal(signals, logs, deadline) != Ok(true)
+            || sys::wait_signal(signals).is_ok_and(is_destroy)
+        {
+            return false;
+        }
+    }
+    true
 }
 
 /// Whether a child exits within a few milliseconds. It is not reaped.
@@ -233,17 +280,22 @@ pub(super) fn record_init_start(
     append(JOURNAL_FD, &report.encode(container))
 }
 
-/// Copies the task's output until one of the blocked `signals` is pending.
-fn pump_until_signal(signals: &SigSet, logs: &mut TaskLogs) -> Result<(), Errno> {
+/// Copies the task's output until one of the blocked `signals` is pending. Returns false if the
+/// time since the boot reaches `deadline` first.
+fn pump_until_signal(
+    signals: &SigSet,
+    logs: &mut TaskLogs,
+    deadline: Duration,
+) -> Result<bool, Errno> {
     let flags = SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK;
     let arrival = SignalFd::with_flags(signals, flags)?;
-    loop {
+    while let Some(time) = deadline.checked_sub(sys::since_boot()) {
         let mut waiting = vec![PollFd::new(arrival.as_fd(), PollFlags::POLLIN)];
         waiting.extend(
             logs.pipes()
                 .map(|pipe| PollFd::new(pipe, PollFlags::POLLIN)),
         );
-        match poll(&mut waiting, PollTimeout::NONE) {
+        match poll(&mut waiting, time.try_into().unwrap_or(PollTimeout::NONE)) {
             Err(Errno::EINTR) => continue,
             other => other?,
         };
@@ -254,9 +306,10 @@ fn pump_until_signal(signals: &SigSet, logs: &mut TaskLogs) -> Result<(), Errno>
         // endless signals must not delay output.
         logs.pump();
         if arrived {
-            return Ok(());
+            return Ok(true);
         }
     }
+    Ok(false)
 }
 
 /// Writes one record, which is short enough to be written atomically.

@@ -1,15 +1,17 @@
 //! Writes a command's results into the user's directory, for every kind of command.
 //!
-//! A result destroys only the version that its command got. Otherwise both versions stay. Repeating
-//! a delivery changes nothing.
+//! `placement` gives a result the name of the version that its command got, or of an earlier result.
+//! Otherwise both versions stay. `removal` keeps what loses its name. Repeating a delivery changes
+//! nothing.
 
+mod placement;
 mod removal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read, Write as _};
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, RenameFlags, renameat_with};
@@ -58,81 +60,11 @@ pub struct ResultDelivery<'a> {
     changed: BTreeSet<Vec<u8>>,
     /// The journals that have arrived (true), or that stay although the command has deleted them.
     journals: BTreeMap<Vec<u8>, bool>,
+    /// The versions that the command got and has replaced, with their sizes.
+    seen: Vec<(Vec<u8>, u64)>,
+    /// Whether something that the command has written may not come back.
+    is_incomplete: bool,
     report: ResultReport,
-}
-
-/// What a name in the user's directory holds.
-struct ExistingFile {
-    stamp: FileStamp,
-    /// As in a manifest. `None` if it cannot be compared.
-    contents: Option<Vec<u8>>,
-    /// The task that has delivered exactly these contents.
-    origin: Option<ResultOrigin>,
-}
-
-/// What becomes of a result whose name is taken.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Placement {
-    Replace,
-    /// It takes the name, and the earlier result is kept for a while.
-    KeepEarlier,
-    AlreadyThere,
-    NextName,
-}
-
-impl ExistingFile {
-    fn read(directory: &File, name: &[u8], stamp: FileStamp) -> Self {
-        let mut origin = None;
-        let contents = match stamp.kind() {
-            FileType::Symlink => files::read_link(directory, name).ok(),
-            FileType::RegularFile => (files::open_entry(directory, name, OFlags::RDONLY).ok())
-                .and_then(|file| {
-                    let contents = read_chunks(&file, stamp.len, |_| Ok(())).ok()?;
-                    origin = result_mark::read(&file, &contents);
-                    Some(contents)
-                }),
-            _ => None,
-        };
-        Self {
-            stamp,
-            contents,
-            origin,
-        }
-    }
-
-    /// Whether it is an unedited result of another command of the same submission.
-    fn is_sibling(&self, origin: &ResultOrigin) -> bool {
-        (self.origin.as_ref())
-            .is_some_and(|it| it.submitted_ns == origin.submitted_ns && it != origin)
-    }
-
-    /// Whether it is an unedited result of this command's earlier attempt, or from before its submission.
-    fn is_earlier(&self, origin: &ResultOrigin) -> bool {
-        self.origin
-            .as_ref()
-            .is_some_and(|it| match it.submitted_ns == origin.submitted_ns {
-                true => it == origin,
-                false => self.stamp.changed_ns < origin.submitted_ns.cast_signed(),
-            })
-    }
-
-    /// `base` is the version that the command got, and `contents` the one that it has left.
-    fn placement(&self, origin: &ResultOrigin, base: Option<&[u8]>, contents: &[u8]) -> Placement {
-        let (is_earlier, is_equal) = (
-            self.is_earlier(origin),
-            self.contents.as_deref() == Some(contents),
-        );
-        let is_seen =
-            !self.is_sibling(origin) && base.is_some() && self.contents.as_deref() == base;
-        match (is_earlier, is_equal) {
-            _ if is_seen => Placement::Replace,
-            // The new mark keeps the other jobs of its array from taking the name.
-            (true, true) => Placement::Replace,
-            (true, false) => Placement::KeepEarlier,
-            (false, true) => Placement::AlreadyThere,
-            (false, false) => Placement::NextName,
-        }
-    }
 }
 
 impl ResultDirectory {
@@ -166,6 +98,8 @@ impl ResultDirectory {
             draft: format!("{TEMPORARY_PREFIX}{label}-{submitted_ns}.part").into_bytes(),
             changed: BTreeSet::new(),
             journals: BTreeMap::new(),
+            seen: Vec::new(),
+            is_incomplete: false,
             report: ResultReport::default(),
         }
     }
@@ -198,6 +132,11 @@ fn at(path: &[u8]) -> impl Fn(io::Error) -> DeliveryError {
     }
 }
 
+fn lock(path: &[u8]) -> MutexGuard<'static, ()> {
+    let lock = &RENAMES[crc32fast::hash(path) as usize % RENAMES.len()];
+    lock.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// Renames, and fails with `EEXIST` if `must_be_new` and the name is taken. NFS cannot check that.
 fn rename(from: (&File, &[u8]), to: (&File, &[u8]), must_be_new: bool) -> Result<(), Errno> {
     let rename = |flags| renameat_with(from.0, from.1, to.0, to.1, flags);
@@ -216,7 +155,8 @@ impl ResultDelivery<'_> {
         self.try_add(header, data).map_err(at(&header.path))
     }
 
-    pub fn finish(self) -> ResultReport {
+    pub fn finish(mut self) -> ResultReport {
+        self.note_seen();
         for path in self.changed.iter().filter(|_| self.directory.is_durable) {
             // Not every network file system can sync a directory, and the files are synced.
             let _ = self.open_existing(path).and_then(|it| it.sync_all());
@@ -235,6 +175,7 @@ impl ResultDelivery<'_> {
         if let Some(text) = &header.skipped
             && files::split(&header.path).1 == archive::REMARK_NAME
         {
+            self.is_incomplete = true;
             self.report.note(ResultNote::Remark(text.clone()));
             return Ok(());
         }
@@ -247,6 +188,7 @@ impl ResultDelivery<'_> {
             _ => (header.mode != 0).then_some(OmissionCause::SpecialFile),
         };
         if let Some(cause) = (header.skipped.clone()).or_else(|| cause.map(|it| it.to_string())) {
+            self.is_incomplete = true;
             self.report.note(ResultNote::Skipped(path, cause));
             return Ok(());
         }
@@ -295,10 +237,14 @@ impl ResultDelivery<'_> {
         let _already_renamed = remove_draft();
         let placed = files::join(&directory_path, &placed?);
         if placed != header.path {
+            let is_directory = |it: Option<FileStamp>| it.is_some_and(|it| it.kind().is_dir());
             let note = match guarded {
                 Some(_) => ResultNote::Hidden,
                 None if directory_path != parent => ResultNote::Blocked,
                 None if self.is_of_failure => ResultNote::Failed,
+                None if FileStamp::at(&directory, name).is_ok_and(is_directory) => {
+                    ResultNote::Directory
+                }
                 None if has_journal => ResultNote::Journal,
                 None if is_outside => ResultNote::Outside,
                 None => ResultNote::Conflict,
@@ -400,80 +346,5 @@ impl ResultDelivery<'_> {
             true => file.sync_all(),
             false => Ok(()),
         }
-    }
-
-    /// Renames the draft to the first version of `name` that loses nothing, and returns that. The
-    /// versions before `first` are not tried. Outside the project, only results are replaced.
-    fn place(
-        &mut self,
-        (directory, directory_path): (&File, &[u8]),
-        (name, first, is_outside): (&[u8], usize, bool),
-        header: &ResultHeader,
-        contents: &[u8],
-    ) -> io::Result<Vec<u8>> {
-        let lock = &RENAMES[crc32fast::hash(&header.path) as usize % RENAMES.len()];
-        let origin = self.origin;
-        // The command has seen nothing in a directory that stands in for its own.
-        let is_wanted = directory_path == files::split(&header.path).0;
-        let base = header.base.as_deref().filter(|_| is_wanted);
-        for (n, name) in origin.versions_of(name).enumerate().skip(first) {
-            // The second attempt sees what another job has just delivered, which may be the same.
-            for _ in 0..2 {
-                let stamp = FileStamp::at(directory, &name)?;
-                let placement = stamp.map_or(Placement::Replace, |stamp| {
-                    let mut existing = ExistingFile::read(directory, &name, stamp);
-                    let base =
-                        base.filter(|_| n == 0 && (!is_outside || existing.origin.is_some()));
-                    // A snapshot has the relative form of an absolute link.
-                    if stamp.kind().is_symlink()
-                        && existing
-                            .contents
-                            .as_ref()
-                            .is_some_and(|it| it.starts_with(b"/"))
-                        && base.is_some_and(|it| files::is_same(directory, it, &name))
-                    {
-                        existing.contents = base.map(<[u8]>::to_vec);
-                    }
-                    if self.directory.shares_results && existing.contents.as_deref() == base {
-                        existing.origin = None;
-                    }
-                    let is_kept = self.is_of_failure && n == 0;
-                    match is_kept && existing.contents.as_deref() != Some(contents) {
-                        true => Placement::NextName,
-                        false => existing.placement(origin, base, contents),
-                    }
-                });
-                match placement {
-                    Placement::AlreadyThere => return Ok(name),
-                    Placement::NextName => break,
-                    Placement::Replace | Placement::KeepEarlier => {}
-                }
-                let _renaming = lock.lock().unwrap_or_else(PoisonError::into_inner);
-                if FileStamp::at(directory, &name)? != stamp {
-                    continue;
-                }
-                let keeps_earlier = placement == Placement::KeepEarlier;
-                if stamp.is_some() {
-                    self.remove_journals(directory, directory_path, &name);
-                }
-                if stamp.is_some()
-                    && !keeps_earlier
-                    && let Some(file) = files::extend(directory, &name, &self.draft)?
-                {
-                    return self.complete(&file, header, contents).map(|()| name);
-                }
-                // That fails behind a link or a mount, where both versions then stay side by side.
-                if keeps_earlier && self.keep(directory, directory_path, &name).is_err() {
-                    break;
-                }
-                // The lock covers neither other processes nor new directories.
-                let must_be_new = stamp.is_none() || keeps_earlier;
-                match rename((directory, &self.draft), (directory, &name), must_be_new) {
-                    Err(Errno::EXIST | Errno::ISDIR) => {}
-                    renamed => return Ok(renamed.map(|()| name)?),
-                }
-            }
-        }
-        Err(Errno::EXIST.into())
     }
 }

@@ -1,6 +1,6 @@
-//! Moves the earlier results that a command has replaced or deleted to `.allot-replaced`.
+//! Keeps the versions that a command has replaced or deleted in `.allot-replaced`.
 //!
-//! A file that the user has written or edited always stays.
+//! A file that the user has written or edited is never deleted.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -8,7 +8,8 @@ use std::io::{self, Read as _};
 use rustix::fs::{AtFlags, OFlags};
 use rustix::io::Errno;
 
-use super::{ExistingFile, ResultDelivery, rename};
+use super::placement::ExistingFile;
+use super::{ResultDelivery, rename};
 use crate::archive::ResultHeader;
 use crate::files::{self, FileStamp, as_path};
 use crate::notes::ResultNote;
@@ -16,6 +17,10 @@ use crate::{replaced, result_mark};
 
 /// SQLite applies the files with these endings to the database beside them, whichever version that is.
 const JOURNAL_SUFFIXES: [&[u8]; 2] = [b"-journal", b"-wal"];
+/// An executor's calls may replace a file without end.
+const SEEN_VERSIONS_MAX: usize = 10;
+/// A program usually replaces its files, so they get a note only if they take this much room.
+const QUIET_LEN_MAX: u64 = 16 << 20;
 
 pub(super) fn is_journal(path: &[u8]) -> bool {
     JOURNAL_SUFFIXES.iter().any(|it| path.ends_with(it))
@@ -56,7 +61,7 @@ impl ResultDelivery<'_> {
         name: &[u8],
         stamp: FileStamp,
     ) -> io::Result<()> {
-        if !result_mark::is_at(directory, name) {
+        if !result_mark::is_at(directory, name, stamp.kind()) {
             return Ok(());
         }
         self.changed.insert(parent.to_owned());
@@ -64,7 +69,7 @@ impl ResultDelivery<'_> {
             return Ok(rustix::fs::unlinkat(directory, name, AtFlags::REMOVEDIR)?);
         }
         let existing = ExistingFile::read(directory, name, stamp);
-        let is_shared = self.directory.shares_results && existing.is_sibling(self.origin);
+        let is_shared = self.directory.shares_results && existing.is_of_submission(self.origin);
         if (is_shared || existing.is_earlier(self.origin))
             && FileStamp::at(directory, name)? == Some(stamp)
         {
@@ -93,6 +98,21 @@ impl ResultDelivery<'_> {
         }
     }
 
+    /// Opens the place for a file of this directory, and finds a free name among the first `n_max`.
+    fn find_room(
+        &mut self,
+        directory_path: &[u8],
+        name: &[u8],
+        n_max: usize,
+    ) -> io::Result<(File, Vec<u8>)> {
+        let top = replaced::create(&self.directory.root, self.origin.submitted_ns)?;
+        let (kept, kept_path) = self.enter(&files::join(&top, directory_path), None)?;
+        let is_free = |it: &Vec<u8>| FileStamp::at(&kept, it).is_ok_and(|it| it.is_none());
+        let free = self.origin.versions_of(name).take(n_max).find(is_free);
+        self.changed.insert(kept_path);
+        Ok((kept, free.ok_or(Errno::EXIST)?))
+    }
+
     /// Moves an earlier result out of the way.
     pub(super) fn keep(
         &mut self,
@@ -100,17 +120,37 @@ impl ResultDelivery<'_> {
         directory_path: &[u8],
         name: &[u8],
     ) -> io::Result<()> {
-        let top = replaced::directory_of(self.origin.submitted_ns);
-        let (kept, kept_path) = self.enter(&files::join(&top, directory_path), None)?;
-        let _done_before = replaced::hide_from_git(&self.directory.root);
-        let is_free = |it: &Vec<u8>| FileStamp::at(&kept, it).is_ok_and(|it| it.is_none());
-        let free = self.origin.versions_of(name).find(is_free);
-        rename((directory, name), (&kept, &free.ok_or(Errno::EXIST)?), true)?;
-        // The directory's time says when it expires.
-        let _ = files::open_directory(&self.directory.root, &top).and_then(|it| files::touch(&it));
-        self.changed.insert(kept_path);
-        let path = files::join(directory_path, name);
-        (self.report).note_replaced(as_path(&path).to_owned(), as_path(&top).to_owned());
+        let (kept, free) = self.find_room(directory_path, name, usize::MAX)?;
+        rename((directory, name), (&kept, &free), true)?;
+        self.note_replaced(&files::join(directory_path, name));
         Ok(())
+    }
+
+    /// Keeps the version that the command got. With a hard link, a reader never misses its name.
+    pub(super) fn keep_seen(
+        &mut self,
+        directory: &File,
+        directory_path: &[u8],
+        name: &[u8],
+        len: u64,
+    ) -> io::Result<()> {
+        let (kept, free) = self.find_room(directory_path, name, SEEN_VERSIONS_MAX)?;
+        rustix::fs::linkat(directory, name, &kept, &*free, AtFlags::empty())
+            .or_else(|_| rename((directory, name), (&kept, &free), true))?;
+        self.seen.push((files::join(directory_path, name), len));
+        Ok(())
+    }
+
+    /// Says where the versions are that the command got, if the user may look for them.
+    pub(super) fn note_seen(&mut self) {
+        let seen = std::mem::take(&mut self.seen);
+        if self.is_incomplete || seen.iter().map(|(_, len)| len).sum::<u64>() > QUIET_LEN_MAX {
+            seen.iter().for_each(|(path, _)| self.note_replaced(path));
+        }
+    }
+
+    fn note_replaced(&mut self, path: &[u8]) {
+        let top = replaced::directory_of(self.origin.submitted_ns);
+        (self.report).note_replaced(as_path(path).to_owned(), as_path(&top).to_owned());
     }
 }

@@ -93,7 +93,8 @@ fn a_resumed_task_finds_what_the_last_one_has_left_and_returns_it_too() {
             site.check_out(&manifest);
             assert_eq!(tree(&site.agent), tree(&site.user), "seed {seed}");
             let root = File::open(&site.agent).unwrap();
-            resume(&mut site.checkout, &root, &mut &archive[..]).unwrap();
+            let sandbox = File::open(site.agent.with_file_name("")).unwrap();
+            resume(&mut site.checkout, &root, &sandbox, &mut &archive[..]).unwrap();
             assert_eq!(tree(&site.agent), left, "seed {seed}: {steps}");
         }
     }

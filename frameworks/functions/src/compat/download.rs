@@ -63,6 +63,7 @@ impl Downloads {
             .extend(notes.into_iter().filter_map(|note| match note {
                 ResultNote::Conflict(path, other)
                 | ResultNote::Hidden(path, other)
+                | ResultNote::Directory(path, other)
                 | ResultNote::Outside(path, other)
                 | ResultNote::Journal(path, other)
                 | ResultNote::Blocked(path, other) => Some(DownloadNote::Conflict(path, other)),

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::runtime::now;
 use allotment_projects::cache::ENVIRONMENT_VARIABLE;
+use allotment_projects::internal::{LEFTOVERS_REMARK, LEFTOVERS_TIME};
 use bytes::Bytes;
 use nix::libc::SIGKILL;
 use prost::Message as _;
@@ -28,6 +29,8 @@ use crate::link::{BATCH_LEN, CallOutcome};
 const READ_LEN: usize = 64 * 1024;
 /// The size of a record without its data.
 const RECORD_LEN: usize = 16;
+/// The processes that outlive a command are not the worker's children, so it has to poll them.
+const LEFTOVERS_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The result of the current call, which is sent in parts as it grows.
 struct JobResultStream<'a> {
@@ -94,6 +97,8 @@ struct JobRunner {
     prefix: Vec<OsString>,
     timeout: Duration,
     host: String,
+    /// Once the user has heard of killed processes, later commands do not wait for theirs.
+    has_killed_leftovers: bool,
     buffers: [Vec<u8>; 2],
 }
 
@@ -175,7 +180,9 @@ impl JobRunner {
         let [out, err] = &mut self.buffers;
         let (mut status, mut is_open, mut is_timed_out) = (None, [true; 2], false);
         let mut deadline = std::pin::pin!(tokio::time::sleep(self.timeout));
-        while status.is_none() || is_open != [false; 2] {
+        // The next check of the processes that have outlived it, and the last one.
+        let mut leftovers = None;
+        while status.is_none() || is_open != [false; 2] || leftovers.is_some() {
             tokio::select! {
                 len = stdout.read(out), if is_open[0] => match len? {
                     0 => is_open[0] = false,
@@ -187,8 +194,25 @@ impl JobRunner {
                 },
                 ended = group.child.wait(), if status.is_none() => {
                     status = Some(ended?);
-                    // Its background processes would keep the pipes open.
-                    group.kill();
+                    if is_timed_out || self.has_killed_leftovers {
+                        // Its background processes would keep the pipes open.
+                        group.kill();
+                    } else if group.has_processes() {
+                        leftovers = Some((Instant::now(), Instant::now() + LEFTOVERS_TIME));
+                    }
+                }
+                Some(last) = async {
+                    let (next, last) = leftovers?;
+                    tokio::time::sleep_until(next).await;
+                    Some(last)
+                } => {
+                    leftovers = group.has_processes().then(|| (Instant::now() + LEFTOVERS_INTERVAL, last));
+                    if leftovers.take_if(|(next, _)| *next > last).is_some() {
+                        group.kill();
+                        self.has_killed_leftovers = true;
+                        let remark = Workspace::remark(LEFTOVERS_REMARK.to_owned());
+                        stream.add(|it| it.file = Some(remark)).await;
+                    }
                 }
                 () = &mut deadline => {
                     // A process outside its group may still have the pipes.
@@ -232,6 +256,7 @@ pub(super) fn start(
         ),
         timeout: Duration::from_secs(program.settings.timeout_secs.into()),
         host: host.to_string_lossy().into_owned(),
+        has_killed_leftovers: false,
         buffers: [vec![0; READ_LEN], vec![0; READ_LEN]],
     };
     let calls = Arc::clone(calls);

@@ -84,6 +84,10 @@ impl RuntimeProcessGroup {
         maps.split(|it| *it == b'\n').filter_map(path_of).collect()
     }
 
+    pub(super) fn has_processes(&self) -> bool {
+        killpg(self.id, None).is_ok()
+    }
+
     pub(super) fn kill(&self) {
         let _all_gone = killpg(self.id, Signal::SIGKILL);
     }

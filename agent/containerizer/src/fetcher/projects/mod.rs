@@ -18,7 +18,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use allotment_images::remove::remove_all;
 use allotment_projects::checkout::Checkout;
 use allotment_projects::internal::{
-    self as results, PLACE_FILE, ProjectPlace, RESUMED_FILE, origin_of, resume,
+    self as results, LEFTOVERS_FILE, LEFTOVERS_REMARK, PLACE_FILE, ProjectPlace, RESUMED_FILE,
+    origin_of, resume,
 };
 use allotment_projects::manifest::{MANIFEST_LEN_MAX, Manifest};
 use allotment_projects::task::{MANIFEST_FILE, PROJECT_DIRECTORY, ProjectGrant, RESULTS_FILE};
@@ -167,9 +168,9 @@ impl Projects {
         match open_in(sandbox, RESUMED_FILE, 0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             archive => {
-                let mut archive = BufReader::new(archive?);
+                let (mut archive, directory) = (BufReader::new(archive?), File::open(sandbox)?);
                 as_user(lent.user.as_ref(), || {
-                    resume(&mut lent.checkout, &root, &mut archive)
+                    resume(&mut lent.checkout, &root, &directory, &mut archive)
                 })?;
                 fs::remove_file(sandbox.join(RESUMED_FILE))?;
             }
@@ -213,6 +214,8 @@ impl Projects {
             ),
         };
         if has_results {
+            let has_leftovers = sandbox.join(LEFTOVERS_FILE).symlink_metadata().is_ok();
+            let remark = remark.or_else(|| has_leftovers.then_some(LEFTOVERS_REMARK));
             place.remarks.extend(remark.map(str::to_owned));
             as_user(user.as_ref(), || {
                 let remarks = place.take_remarks(&directory, &root);

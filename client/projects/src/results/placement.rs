@@ -1,0 +1,198 @@
+//! Decides which name a result gets, and what becomes of the version that has that name.
+
+use std::fs::File;
+use std::io;
+
+use rustix::fs::{FileType, OFlags};
+use rustix::io::Errno;
+
+use super::{ResultDelivery, lock, rename};
+use crate::archive::ResultHeader;
+use crate::delivery::ResultOrigin;
+use crate::digest::read_chunks;
+use crate::files::{self, FileStamp};
+use crate::result_mark;
+
+/// What a name in the user's directory holds.
+pub(super) struct ExistingFile {
+    stamp: FileStamp,
+    /// As in a manifest. `None` if it cannot be compared.
+    contents: Option<Vec<u8>>,
+    /// The task that has delivered exactly these contents.
+    origin: Option<ResultOrigin>,
+}
+
+/// What becomes of a result whose name is taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Placement {
+    Replace,
+    /// It takes the name of the version that its command got, which is kept for a while. The command
+    /// may have moved that to a place that does not come back.
+    KeepSeen,
+    /// It takes the name of an earlier result, which is kept for a while.
+    KeepEarlier,
+    AlreadyThere,
+    NextName,
+}
+
+/// A result that looks for a name.
+#[derive(Clone, Copy)]
+struct ArrivingResult<'a> {
+    origin: &'a ResultOrigin,
+    /// The version that its command got under this name.
+    base: Option<&'a [u8]>,
+    contents: &'a [u8],
+    /// Whether this is the name that the command has written.
+    is_own_name: bool,
+    is_of_failure: bool,
+    shares_results: bool,
+}
+
+impl ExistingFile {
+    pub(super) fn read(directory: &File, name: &[u8], stamp: FileStamp) -> Self {
+        let read = || match stamp.kind() {
+            FileType::Symlink => {
+                let target = files::read_link(directory, name).ok()?;
+                Some((result_mark::read_on_link(directory, name, &target), target))
+            }
+            FileType::RegularFile => {
+                let file = files::open_entry(directory, name, OFlags::RDONLY).ok()?;
+                let contents = read_chunks(&file, stamp.len, |_| Ok(())).ok()?;
+                Some((result_mark::read(&file, &contents), contents))
+            }
+            _ => None,
+        };
+        let (origin, contents) = read().unzip();
+        Self {
+            stamp,
+            contents,
+            origin: origin.flatten(),
+        }
+    }
+
+    /// Whether it is an unedited result of the same submission.
+    pub(super) fn is_of_submission(&self, origin: &ResultOrigin) -> bool {
+        (self.origin.as_ref()).is_some_and(|it| it.submitted_ns == origin.submitted_ns)
+    }
+
+    fn is_of_command(&self, origin: &ResultOrigin) -> bool {
+        self.origin.as_ref() == Some(origin)
+    }
+
+    /// Whether it is an unedited result of this command's earlier attempt, or from before its submission.
+    pub(super) fn is_earlier(&self, origin: &ResultOrigin) -> bool {
+        match self.is_of_submission(origin) {
+            true => self.is_of_command(origin),
+            false => {
+                self.origin.is_some() && self.stamp.changed_ns < origin.submitted_ns.cast_signed()
+            }
+        }
+    }
+
+    fn placement(&self, result: ArrivingResult<'_>) -> Placement {
+        let ArrivingResult { origin, base, .. } = result;
+        let is_equal = self.contents.as_deref() == Some(result.contents);
+        if result.is_of_failure && result.is_own_name && !is_equal {
+            return Placement::NextName;
+        }
+        let is_unshared =
+            self.is_of_submission(origin) && !self.is_of_command(origin) && !result.shares_results;
+        let is_seen = !is_unshared && base.is_some() && self.contents.as_deref() == base;
+        // The other version of a conflict waits for the user, and the next map has the same labels.
+        let is_earlier = match result.is_own_name {
+            true => self.is_earlier(origin),
+            false => self.is_of_command(origin),
+        };
+        match (is_earlier, is_equal) {
+            _ if is_seen && is_equal => Placement::Replace,
+            _ if is_seen => Placement::KeepSeen,
+            // The new mark keeps the other jobs of its array from taking the name.
+            (true, true) => Placement::Replace,
+            (true, false) => Placement::KeepEarlier,
+            (false, true) => Placement::AlreadyThere,
+            (false, false) => Placement::NextName,
+        }
+    }
+}
+
+impl ResultDelivery<'_> {
+    /// Renames the draft to the first version of `name` that loses nothing, and returns that. The
+    /// versions before `first` are not tried. Outside the project, only results are replaced.
+    pub(super) fn place(
+        &mut self,
+        (directory, directory_path): (&File, &[u8]),
+        (name, first, is_outside): (&[u8], usize, bool),
+        header: &ResultHeader,
+        contents: &[u8],
+    ) -> io::Result<Vec<u8>> {
+        let origin = self.origin;
+        // The command has seen nothing in a directory that stands in for its own.
+        let is_wanted = directory_path == files::split(&header.path).0;
+        for (n, name) in origin.versions_of(name).enumerate().skip(first) {
+            // The second attempt sees what another job has just delivered, which may be the same.
+            for _ in 0..2 {
+                let stamp = FileStamp::at(directory, &name)?;
+                let placement = stamp.map_or(Placement::Replace, |stamp| {
+                    let mut existing = ExistingFile::read(directory, &name, stamp);
+                    let is_own_name = is_wanted && n == 0;
+                    let base = (header.base.as_deref())
+                        .filter(|_| is_own_name && (!is_outside || existing.origin.is_some()));
+                    // A snapshot has the relative form of an absolute link.
+                    if stamp.kind().is_symlink()
+                        && (existing.contents.as_ref()).is_some_and(|it| it.starts_with(b"/"))
+                        && base.is_some_and(|it| files::is_same(directory, it, &name))
+                    {
+                        existing.contents = base.map(<[u8]>::to_vec);
+                    }
+                    existing.placement(ArrivingResult {
+                        origin,
+                        base,
+                        contents,
+                        is_own_name,
+                        is_of_failure: self.is_of_failure,
+                        shares_results: self.directory.shares_results,
+                    })
+                });
+                match placement {
+                    Placement::AlreadyThere => return Ok(name),
+                    Placement::NextName => break,
+                    Placement::Replace | Placement::KeepSeen | Placement::KeepEarlier => {}
+                }
+                let renaming = lock(&header.path);
+                if FileStamp::at(directory, &name)? != stamp {
+                    continue;
+                }
+                let keeps_earlier = placement == Placement::KeepEarlier;
+                if stamp.is_some() {
+                    self.remove_journals(directory, directory_path, &name);
+                }
+                if stamp.is_some()
+                    && !keeps_earlier
+                    && let Some(file) = files::extend(directory, &name, &self.draft)?
+                {
+                    return self.complete(&file, header, contents).map(|()| name);
+                }
+                if let Some(stamp) = stamp.filter(|_| placement == Placement::KeepSeen) {
+                    let _as_locally = self.keep_seen(directory, directory_path, &name, stamp.len);
+                }
+                // That fails behind a link or a mount, where both versions then stay side by side.
+                if keeps_earlier && self.keep(directory, directory_path, &name).is_err() {
+                    break;
+                }
+                // The lock covers neither other processes nor new directories.
+                let must_be_new = stamp.is_none() || keeps_earlier;
+                match rename((directory, &self.draft), (directory, &name), must_be_new) {
+                    Err(Errno::EXIST | Errno::ISDIR) => continue,
+                    renamed => renamed?,
+                }
+                drop(renaming);
+                if FileType::from_raw_mode(header.mode).is_symlink() {
+                    let _marking = lock(directory_path);
+                    result_mark::write_on_link(directory, &name, origin, contents);
+                }
+                return Ok(name);
+            }
+        }
+        Err(Errno::EXIST.into())
+    }
+}
