@@ -5,13 +5,15 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
+use allotment_files::internal::{Draft, FileMode, is_draft};
 use allotment_types::{AgentId, FrameworkId, TaskId};
 use serde::{Deserialize, Serialize};
 
 use super::project::{SentProject, cache_directory};
+use crate::output;
 
 const DIRECTORY: &str = "runs";
 
@@ -60,26 +62,30 @@ impl PendingRun {
         (fs::DirBuilder::new().recursive(true).mode(0o700))
             .create(directory)
             .ok()?;
-        let mut file = (File::options().write(true).create_new(true).mode(0o600))
-            .open(&path)
-            .ok()?;
-        let _without_locks = file.try_lock();
-        file.write_all(&text).ok().map(|()| (path, file))
+        // A draft is locked, and stays so. After a power failure, the master knows the task.
+        let mut draft = Draft::create(&path, FileMode::Private).ok()?;
+        draft.write_all(&text).ok()?;
+        draft.commit_unsynced().ok().map(|file| (path, file))
     }
 
     /// The wanted runs whose process has ended without their files, oldest first.
     pub(crate) fn abandoned(is_wanted: impl Fn(&Self) -> bool) -> Vec<Self> {
         let entries = cache_directory(DIRECTORY).and_then(|it| it.read_dir().ok());
         let read = |path: PathBuf| {
-            let mut run = serde_json::from_slice(&fs::read(&path).ok()?)
-                .ok()
-                .filter(&is_wanted)?;
+            let run = serde_json::from_slice(&fs::read(&path).ok()?).inspect_err(|_| {
+                output::note(&format!(
+                    "the record {} is damaged; delete it, and name its task and its directory",
+                    path.display()
+                ));
+            });
+            let mut run = run.ok().filter(&is_wanted)?;
             let file = File::options().write(true).open(&path).ok()?;
             let is_in_use = matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
             run.record = Some((path, file));
             (!is_in_use).then_some(run)
         };
         let entries = entries.into_iter().flatten().flatten();
+        let entries = entries.filter(|it| !it.file_name().to_str().is_some_and(is_draft));
         let mut runs = Vec::from_iter(entries.filter_map(|it| read(it.path())));
         runs.sort_by_key(|it: &Self| it.submitted_ns);
         runs
