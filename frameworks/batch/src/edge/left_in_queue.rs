@@ -210,20 +210,24 @@ impl QueueServer {
         }
     }
 
-    /// Removes the completed jobs that were spooled automatically and have left nothing to fetch.
     pub(crate) async fn run_dismissal(&self) -> Infallible {
-        let mut since = 0;
         loop {
             tokio::time::sleep(DISMISSAL_INTERVAL).await;
-            match self.dismiss_empty(since).await {
-                Ok(next) => since = next,
-                Err(status) => tracing::debug!(error = status.message(), "cannot dismiss jobs"),
-            }
+            self.dismiss_empty().await;
+        }
+    }
+
+    /// Removes the completed jobs that were spooled automatically and have left nothing to fetch.
+    pub(super) async fn dismiss_empty(&self) {
+        let mut since = self.undismissed.lock().await;
+        match self.dismiss_empty_since(*since).await {
+            Ok(next) => *since = next,
+            Err(status) => tracing::debug!(error = status.message(), "cannot dismiss jobs"),
         }
     }
 
     /// Examines the history from the sequence number `since`, and returns the next one.
-    async fn dismiss_empty(&self, since: u64) -> Result<u64, Status> {
+    async fn dismiss_empty_since(&self, since: u64) -> Result<u64, Status> {
         let request = ListHistoryRequest {
             left: Some(true),
             since: Some(since),

@@ -62,6 +62,8 @@ pub(crate) struct QueueServer {
     pub(crate) dag_statuses: Arc<Mutex<DagStatusCache>>,
     /// Held while finished jobs return to the queue.
     pub(crate) requeues: Arc<Mutex<()>>,
+    /// The sequence number from which the history may have jobs without output to dismiss.
+    pub(crate) undismissed: Arc<Mutex<u64>>,
 }
 
 /// Runs blocking work on a separate thread.
@@ -352,6 +354,10 @@ impl Batch for QueueServer {
         let form = ListingForm::of(&request);
         let request = request.into_inner();
         let (limit, with_details) = (page_size(request.limit), request.whole());
+        if request.left() && with_details {
+            // A download starts with this call, and would ask for the output of each such job.
+            self.dismiss_empty().await;
+        }
         let (history, more) = self
             .read_history(move |reader| reader.history(&request, limit))
             .await?;

@@ -231,6 +231,7 @@ impl Service for BatchQueueService {
             directory: self.directory.clone(),
             dag_statuses: Arc::default(),
             requeues: Arc::default(),
+            undismissed: Arc::default(),
             rules: Arc::new(QueueAccessRules {
                 role: process.role().to_string(),
                 path: format!("/{}", config.name),

@@ -25,6 +25,9 @@ use crate::link::{
 };
 use crate::map::body::{ResultBody, Spool};
 
+/// A call's further files wait on disk until it has sent the last one.
+const IN_MEMORY_LEN_MAX: u64 = 64 << 10;
+
 /// Why the relay has stopped.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -268,10 +271,17 @@ impl ReturnedFiles {
             .incomplete
             .entry(call)
             .or_insert_with(|| Ok(ResultBody::default()));
-        if let Ok(parts) = body
-            && let Err(error) = parts.push_to_disk(part, &mut self.spool)
-        {
-            *body = Err(error.into());
+        match body {
+            // A temporary file would cost a call more than its small result.
+            Ok(parts) if parts.len() + part.len() as u64 <= IN_MEMORY_LEN_MAX => {
+                parts.push(Bytes::copy_from_slice(part));
+            }
+            Ok(parts) => {
+                if let Err(error) = parts.push_to_disk(part, &mut self.spool) {
+                    *body = Err(error.into());
+                }
+            }
+            Err(_) => {}
         }
     }
 
