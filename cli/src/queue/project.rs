@@ -10,13 +10,14 @@ use allotment_batch::internal::client::projects::upload;
 use allotment_projects::choice::{ProjectChoice, ProjectRequest};
 use allotment_projects::command::NamedPaths;
 use allotment_projects::format_size;
-use allotment_projects::internal::{followed_links, origin_of};
+use allotment_projects::internal::{followed_links, has_large_result, origin_of};
 use allotment_projects::omission::OmissionCause;
 use allotment_projects::selection::{ProjectError, Selection};
 use allotment_projects::snapshot::Snapshot;
 use allotment_projects::task::ProjectGrant;
 use allotment_security::accounts;
 
+use super::pending_runs::PendingRun;
 use super::python_environment::PythonEnvironment;
 use crate::context::CliContext;
 use crate::exit::usage;
@@ -203,6 +204,12 @@ async fn send_once(
     };
     let followed = followed_links(&selection).clone();
     let snapshot = take_snapshot(selection)?;
+    if let Some(run) = PendingRun::abandoned(|it| it.root == snapshot.root).last() {
+        output::note(&format!(
+            "the files of the earlier task {} have not come back, so this command lacks them; `allot project fetch` gets them",
+            run.task
+        ));
+    }
     let (mut progress, mut sent_len) = (LaunchProgress::default(), 0);
     let mut on_progress = |len| {
         sent_len = len;
@@ -242,6 +249,9 @@ fn summary(snapshot: &Snapshot, sent_len: u64) -> String {
     }
     if omitted.len() > OMITTED_MAX {
         line += " and more; see `allot project show`";
+    }
+    if has_large_result(snapshot) {
+        line += "; the command does not get ignored results above 1 MiB";
     }
     if !omitted.is_empty() {
         line += "; a line `!PATH` in .allotignore sends one";

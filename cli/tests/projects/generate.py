@@ -60,7 +60,7 @@ class Comparison:
         return bool(spellings & self.words) or self.case.top == self.case.home and "home" in self.words
 
     def is_left_out(self, path):
-        return any(re.search(rf"[ ,]{re.escape(str(it))}/? \(ignored\)", self.said) for it in (Path(path), *Path(path).parents))
+        return any(re.search(rf" {re.escape(str(it))}/? (has changed, but is left out )?\(ignored\)", self.said) for it in (Path(path), *Path(path).parents))
 
     def require(self, is_met, kind, detail):
         if not is_met:

@@ -150,15 +150,17 @@ class Commands(Cluster):
         self.write("go.sh", "echo result > out; echo ready; exec sleep 600")
         printed, said = self.sh("""allot run -- sh go.sh > ../printed & soon "grep ready ../printed"
             if allot project fetch; then exit 1; fi; kill -9 $!; wait $! || :
-            allot project fetch >&2; cat out; rm out; soon "! allot task list | grep run-sh"
+            allot run --project . -- true; allot project fetch >&2; cat out; rm out; soon "! allot task list | grep run-sh"
             allot project fetch >&2; cat out; ! allot project fetch""")
         self.assertEqual(printed, "result\nresult\n")
         self.assertEqual(said.count("still runs"), 1, said)
+        self.assertIn("have not come back, so this command lacks them", said)
 
     def test_a_run_without_a_project_says_what_it_has_missed(self):
         self.write("go.sh", "true")
         self.assertIn("the command wrote made, but nothing comes back", self.sh("allot run -- touch made")[1])
         self.assertIn(f"{self.top}/go.sh was not sent", self.sh("! allot run -- sh $PWD/go.sh")[1])
+        self.assertIn("your Makefile was not sent", self.sh("touch Makefile; ! allot run -- make")[1])
         self.assertEqual(self.sh("allot run -- true; allot run --no-project -- touch made")[1], "")
 
     def test_results_keep_their_times_and_their_links_lead_into_the_project(self):
@@ -255,6 +257,46 @@ class Commands(Cluster):
             {ROWS} r.db; {ROWS} r.db.~*""")
         self.assertEqual(printed, "a\na b B\n")
         self.assertIn("r.db stays, because your journal beside it", said)
+
+    def test_a_database_travels_with_its_journal_and_spares_one_that_it_has_not_seen(self):
+        self.write("t.py", INSERT)
+        self.write(".gitignore", "*.db*\n")
+        count = "python3 -c 'import sqlite3, sys; print(*sqlite3.connect(sys.argv[1]).execute(\"select count(*) from t\").fetchone())'"
+        commands = ["allot run -- {} r.db", "allot job run --wait --stdout out -- {} r.db >&2; cat out", "allot map {} ::: r.db"]
+        for command, mode in itertools.product(commands, ["wal", "delete"]):
+            printed, _ = self.sh(f"python3 t.py {mode} a crash; {command.format(count)}; rm r.db*")
+            self.assertEqual(printed, "1\n", (command, mode))
+        printed, said = self.sh(f"""python3 t.py wal a close >&2; id=$(submit -- sh -c 'python3 t.py wal b close; ls r.db')
+            python3 t.py wal c crash; allot job wait $id >&2; {ROWS} r.db; {ROWS} r.db.~*""")
+        self.assertEqual(printed, "a A c\na A b B\n")
+        self.assertIn("r.db stays, because your journal beside it", said)
+
+    def test_a_job_that_undoes_what_was_fetched_undoes_it_for_the_user(self):
+        self.write("cfg", "1\n")
+        self.write("go.sh", "sed -i.bak s/1/9/ cfg; mv f g; echo ready; until [ -e $1 ]; do sleep 0.1; done; mv cfg.bak cfg; mv g f")
+        printed, _ = self.sh("""allot run --project . -- touch f; id=$(submit -- sh go.sh $WORK/undo); soon "allot logs $id | grep ready"
+            allot job fetch $id >&2; echo $(cat cfg; ls); touch $WORK/undo; allot job wait $id >&2; echo $(cat cfg; ls)""")
+        self.assertEqual(printed, "9 cfg cfg.bak g go.sh\n1 cfg f go.sh\n")
+
+    def test_the_same_change_of_several_commands_has_a_note(self):
+        self.write("go.sh", "echo ok >> tally; touch done")
+        for command in ["allot job run --array 1-3 --wait -- sh go.sh", "allot map sh go.sh ::: 1 2 3"]:
+            _, said = self.sh(f"{command}; rm tally")
+            self.assertEqual(said.count("several commands wrote the same"), 1, said)
+
+    def test_directories_keep_their_times_and_a_private_one_stays_private(self):
+        self.write("go.sh", "stat -c %Y runs/* | xargs; touch runs/a/new; mkdir -m 700 own")
+        for command in ["allot run -- sh go.sh", "allot map -j1 sh go.sh ::: 1 2"]:
+            printed, _ = self.sh(f"""mkdir -p runs/a runs/b; touch runs/b/old; touch -d @2000 runs/a; touch -d @1000 runs/b
+                {command} | uniq; stat -c %a own; rm -r own runs""")
+            self.assertEqual(printed, "2000 1000\n700\n", command)
+
+    def test_a_large_ignored_result_is_named_with_its_limit_and_its_directory(self):
+        self.write(".gitignore", "ck/\n")
+        self.write("go.sh", "mkdir -p ck; seq 999999 > ck/$(ls ck | wc -l)")
+        _, said = self.sh("allot run -- sh go.sh; allot run -- sh go.sh")
+        self.assertIn("does not get ignored results above 1 MiB", said)
+        self.assertIn("add `!/ck/`", said)
 
     def test_an_absolute_link_into_the_project_is_replaced(self):
         self.write("go.sh", "touch $1.pt; ln -sfn $PWD/$1.pt latest")
@@ -387,6 +429,44 @@ class Executor(Cluster):
             """)
         self.assertEqual(printed, "True []\n")
         self.assertIn("mine.log has changed, but is left out (ignored)", said)
+
+    def test_a_file_that_the_caller_keeps_open_is_rewritten_in_place(self):
+        printed, _ = self.python("""
+            import sqlite3
+            def work():
+                Path("log").write_text("reset\\n")
+                with sqlite3.connect("r.db") as db:
+                    db.execute("insert into t values(1)")
+            own = sqlite3.connect("r.db")
+            own.executescript("create table t(x)")
+            with open("log", "a") as log, Executor(1, cpus=0.1, mem=256) as pool:
+                print("a long start", file=log, flush=True)
+                pool.submit(work).result()
+                print("end", file=log)
+            print(*own.execute("select count(*) from t").fetchone(), *Path("log").read_text().split())
+            print(*(it.read_text() for it in Path().glob(".allot-replaced/*/log")), end="")
+            """)
+        self.assertEqual(printed, "1 reset end\na long start\n")
+
+    def test_the_user_hears_of_a_file_that_a_worker_may_not_have_flushed(self):
+        _, said = self.python("""
+            def start():
+                global rows
+                rows = open("rows.csv", "w")
+            with Executor(1, initializer=start, cpus=0.1, mem=128) as pool:
+                list(pool.map(abs, range(9)))
+            """)
+        self.assertEqual(said.count("a worker keeps rows.csv open"), 1, said)
+
+    def test_a_file_that_cannot_be_delivered_takes_no_other_with_it(self):
+        self.write("main.py", """
+            import os
+            from allotment import Executor
+            with Executor(1, cpus=0.1, mem=128) as pool:
+                print(pool.submit(os.system, "touch out/a z").exception(), os.path.exists("z"))
+            """)
+        printed, _ = self.sh("mkdir out; unshare --mount sh -ec 'mount --bind -o ro out out; $PYTHON main.py'")
+        self.assertRegex(printed, "cannot deliver out/a.* True")
 
     def test_the_other_version_of_a_conflict_has_one_note(self):
         self.write(".gitignore", "out*\n")

@@ -4,6 +4,7 @@
 //! data. A CRC-32 follows each of the last two. An empty header ends the archive, so a truncated one
 //! is noticed. Unlike tar's, a header says which version of the file the task had started from.
 
+use std::cmp::Ordering;
 use std::io::{self, Read, Write};
 
 use prost::Message as _;
@@ -138,6 +139,15 @@ impl ResultHeader {
             path,
             base: (!has_note).then(Vec::new),
             ..Self::default()
+        }
+    }
+
+    /// Deletions come first, each directory after its entries, so a database follows that of its
+    /// journal. Then each directory precedes its entries.
+    pub(crate) fn delivery_order(&self, other: &Self) -> Ordering {
+        match (self.mode, other.mode) {
+            (0, 0) => other.path.cmp(&self.path),
+            (a, b) => (a != 0, &self.path).cmp(&(b != 0, &other.path)),
         }
     }
 

@@ -42,7 +42,7 @@ pub fn stream_results(
 ) -> io::Result<()> {
     let returned = ReturnedPaths::read(sandbox);
     let changes = checkout.changes(root, Vec::new(), &returned)?;
-    returned.add(sandbox, checkout.manifest(), &changes);
+    returned.add(sandbox, &changes);
     write_archive(root, changes, out)
 }
 
@@ -74,9 +74,12 @@ impl Checkout {
         remarks: Vec<String>,
         returned: &ReturnedPaths,
     ) -> io::Result<Vec<ResultHeader>> {
-        let mut changes = Vec::from_iter(remarks.into_iter().map(ResultHeader::remark));
-        changes.extend(returned.deletions(root));
-        changes.extend(self.tree().changes(root, &[WHOLE])?);
-        Ok(changes)
+        let mut changes = self.tree().changes(root, &[WHOLE])?;
+        returned.undo(root, self.manifest(), &mut changes);
+        Ok(remarks
+            .into_iter()
+            .map(ResultHeader::remark)
+            .chain(changes)
+            .collect())
     }
 }

@@ -15,7 +15,8 @@
 //! - `results` writes the changes into the user's directory, with a `result_mark` of their
 //!   [`delivery`], and with `notes`. `replaced` keeps the versions that it removes.
 //!
-//! `files` has the shared system calls.
+//! `files` has the shared system calls, `open_files` those that look into a process, and `journals`
+//! the rule for SQLite.
 
 mod archive;
 pub mod cache;
@@ -33,12 +34,14 @@ pub mod digest;
 mod files;
 mod git;
 mod ignore_files;
+mod journals;
 mod leftovers;
 mod live;
 pub mod manifest;
 mod named_files;
 mod notes;
 pub mod omission;
+mod open_files;
 mod origin;
 pub mod packs;
 mod place;
@@ -63,11 +66,13 @@ pub mod internal {
     pub use crate::live::LiveProject;
     pub use crate::named_files::{ENTRY_LEN, NamedFile, NamedFiles, followed_links};
     pub use crate::notes::{ResultNote, ResultReport};
+    pub use crate::open_files::written_inodes;
     pub use crate::origin::{DirectoryIdentity, ProjectOrigin, boot_id};
     pub use crate::place::{PLACE_FILE, ProjectPlace, origin_of};
     pub use crate::result_mark::{mark_result, result_origin};
     pub use crate::results::{ResultDelivery, ResultDirectory};
     pub use crate::resume::{RESUMED_FILE, resume};
+    pub use crate::size::has_large_result;
     pub use crate::tracked::{FileVersion, TrackedTree, WHOLE, contents_of, open_result};
     pub use crate::watch::DirectoryWatcher;
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::digest::CHUNK_LEN;
 use crate::files::{self, SECOND_NS, as_path};
 use crate::ignore_files::IgnoreFiles;
+use crate::journals;
 use crate::omission::{OmissionCause, has_private_key};
 use crate::selection::Selection;
 
@@ -88,7 +89,9 @@ fn select(root: &Path, named: &Path) -> Selection {
     if selection.add_named(named).is_err() {
         (selection.omitted).insert(named.to_owned(), OmissionCause::Unreadable);
     }
-    (selection.entries).retain(|path, _| as_path(path) == named);
+    let is_named = |path: &[u8]| as_path(path) == named;
+    (selection.entries)
+        .retain(|it, _| is_named(it) || journals::database_of(it).is_some_and(is_named));
     selection
 }
 

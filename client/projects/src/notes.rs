@@ -30,6 +30,8 @@ pub enum ResultNote {
         n_others: usize,
         directory: PathBuf,
     },
+    #[error("several commands wrote the same {}, each in its own copy; if they append to it or count in it, give each a file of its own", .0.display())]
+    MadeTwice(PathBuf),
     #[error("the command deleted its copy of {}, and yours stays", .0.display())]
     NotDeleted(PathBuf),
     #[error("{} does not come back ({})", .0.display(), .1)]

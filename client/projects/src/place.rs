@@ -13,6 +13,7 @@ use crate::files::{self, as_path};
 use crate::manifest::{Manifest, ManifestEntry};
 use crate::omission::{self, OmissionCause};
 use crate::origin::ProjectOrigin;
+use crate::result_mark;
 use crate::task::PROJECT_DIRECTORY;
 
 /// The sandbox file that gives a worker its [`ProjectPlace`].
@@ -131,7 +132,9 @@ pub(crate) fn mark_incomplete(
             continue;
         }
         n_marked += usize::from(is_new);
-        entry.left_out = Some(match is_new && own.is_none() {
+        // The next checkpoint has another name.
+        let is_single = is_new && own.is_none() && !result_mark::is_on(&root.join(path));
+        entry.left_out = Some(match is_single {
             true => path.display().to_string(),
             false => format!("{}/", as_path(&entry.path).display()),
         });

@@ -38,7 +38,7 @@ pub fn resume(
             changes.push(change);
         }
     }
-    ReturnedPaths::read(sandbox).add(sandbox, &manifest, &changes);
+    ReturnedPaths::read(sandbox).add(sandbox, &changes);
     checkout.tree().expect_manifest(&manifest);
     Ok(())
 }

@@ -1,9 +1,9 @@
-//! The paths that the user may have from a job, although its snapshot lacks them: those that were
-//! fetched while it ran, and those of its interrupted runs. Their deletion is news for the user.
+//! The changes that the user may already have from a job: those that were fetched while it ran, and
+//! those of its interrupted runs. If the job undoes one, that is news for the user.
 //!
 //! They are listed in a file of the sandbox. A NUL ends each, and a slash before it marks a directory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 
@@ -34,13 +34,10 @@ impl ReturnedPaths {
         Self(paths.collect())
     }
 
-    /// Lists the changes that a comparison with `manifest` would not undo.
-    pub(crate) fn add(&self, sandbox: &File, manifest: &Manifest, changes: &[ResultHeader]) {
+    pub(crate) fn add(&self, sandbox: &File, changes: &[ResultHeader]) {
         let (is_directory, mut bytes) = (|mode| FileType::from_raw_mode(mode).is_dir(), Vec::new());
         for ResultHeader { path, mode, .. } in changes.iter().filter(|it| it.skipped.is_none()) {
-            let sent = manifest.get(path).map(|it| is_directory(it.mode));
-            let known = self.0.get(path).copied().or(sent);
-            if known.is_none_or(|it| *mode != 0 && it != is_directory(*mode)) {
+            if (self.0.get(path)).is_none_or(|it| *mode != 0 && *it != is_directory(*mode)) {
                 bytes.extend(path);
                 bytes.extend(is_directory(*mode).then_some(b'/'));
                 bytes.push(0);
@@ -51,16 +48,49 @@ impl ReturnedPaths {
         let _disk_is_full = list.and_then(|mut it| it.write_all(&bytes));
     }
 
-    /// The deletions of those that the checkout no longer has, each directory after its entries.
-    pub(crate) fn deletions(&self, root: &File) -> impl Iterator<Item = ResultHeader> {
-        self.0.iter().rev().filter_map(|(path, was_directory)| {
+    /// Completes the differences between a checkout and its `manifest` with what undoes these changes.
+    pub(crate) fn undo(&self, root: &File, manifest: &Manifest, changes: &mut Vec<ResultHeader>) {
+        if self.0.is_empty() {
+            return;
+        }
+        let known = BTreeSet::from_iter(changes.iter().map(|it| (it.path.clone(), it.mode == 0)));
+        for (path, was_directory) in &self.0 {
             let (parent, name) = files::split(path);
             let (stamp, has_parent) = match files::open_directory(root, parent) {
-                Err(error) if files::is_no_directory(&error) => (None, false),
-                parent => (FileStamp::at(&parent.ok()?, name).ok()?, true),
+                Err(error) if files::is_no_directory(&error) => (Ok(None), false),
+                parent => (parent.and_then(|it| FileStamp::at(&it, name)), true),
             };
-            (stamp.is_none_or(|it| it.kind().is_dir() != *was_directory))
-                .then(|| ResultHeader::deletion(path.clone(), has_parent && stamp.is_none()))
-        })
+            let (Ok(stamp), is_new) = (stamp, |is_deletion| {
+                !known.contains(&(path.clone(), is_deletion))
+            }) else {
+                continue;
+            };
+            if stamp.is_none_or(|it| it.kind().is_dir() != *was_directory) && is_new(true) {
+                changes.push(ResultHeader::deletion(
+                    path.clone(),
+                    has_parent && stamp.is_none(),
+                ));
+            }
+            if let Some(entry) = manifest
+                .get(path)
+                .filter(|_| stamp.is_some() && is_new(false))
+            {
+                let kind = FileType::from_raw_mode(entry.mode);
+                changes.push(ResultHeader {
+                    path: path.clone(),
+                    mode: entry.mode,
+                    len: entry.len,
+                    target: if kind.is_symlink() {
+                        entry.contents.clone()
+                    } else {
+                        Vec::new()
+                    },
+                    base: (!kind.is_dir()).then(|| entry.contents.clone()),
+                    skipped: None,
+                    modified_ns: entry.modified_ns,
+                });
+            }
+        }
+        changes.sort_by(ResultHeader::delivery_order);
     }
 }

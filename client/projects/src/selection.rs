@@ -14,11 +14,11 @@ use crate::ignore_files::{IgnoreFiles, IgnoreVerdict};
 use crate::manifest::ManifestError;
 use crate::omission::{self, OmissionCause};
 pub use crate::size::ExcessiveSize;
-use crate::{ENTRIES_MAX, PROJECT_LEN_MAX, result_mark};
+use crate::{ENTRIES_MAX, PROJECT_LEN_MAX, journals, result_mark};
 
 /// An earlier result that Git ignores is sent if it has at most this size, so that a program finds
 /// its logs and counters, but a model is not uploaded for each run.
-const RESULT_LEN_MAX: u64 = 1 << 20;
+pub(crate) const RESULT_LEN_MAX: u64 = 1 << 20;
 /// The newest of them are sent, up to this size together.
 const RESULTS_LEN_MAX: u64 = 16 << 20;
 /// At most this many entries of ignored directories are examined for them.
@@ -120,6 +120,7 @@ impl Selection {
         selection.add_pending(&mut listing)?;
         let mut selection = selection.with_named(named)?;
         selection.add_results(listing.results);
+        selection.add_ignored_journals();
         Ok((selection, listing.rules))
     }
 
@@ -141,6 +142,7 @@ impl Selection {
             self.omitted.remove(as_path(&path));
             self.entries.insert(path, entry);
         }
+        self.add_ignored_journals();
         listed.extend(listing.rules);
         Ok(())
     }
@@ -287,6 +289,32 @@ impl Selection {
         }
     }
 
+    fn add_ignored_journals(&mut self) {
+        let ignored = (self.omitted.iter()).filter(|(_, cause)| **cause == OmissionCause::Ignored);
+        let databases =
+            ignored.filter_map(|(path, _)| journals::database_of(path.as_os_str().as_bytes()));
+        for database in Vec::from_iter(databases.map(<[u8]>::to_vec)) {
+            self.add_journals(&database);
+        }
+    }
+
+    /// Adds the journals of a selected file, if that is a database.
+    fn add_journals(&mut self, path: &[u8]) {
+        let (directory, name) = files::split(path);
+        for journal in journals::of(path) {
+            if self
+                .entries
+                .get(path)
+                .is_some_and(|it| it.stamp.kind().is_file())
+                && self.root.join(as_path(&journal)).is_file()
+                && let Ok(parent) = File::open(self.root.join(as_path(directory)))
+                && journals::is_database(&parent, name)
+            {
+                let _deleted_since = self.add_entry(&parent, &journal);
+            }
+        }
+    }
+
     /// A link's target as a relative path, unless it leaves the project. There it would mean a file
     /// of the agent.
     fn link_within(&self, path: &[u8]) -> Option<Vec<u8>> {
@@ -313,7 +341,7 @@ impl Selection {
         self.check_size().map(|()| self)
     }
 
-    /// Adds a path and the directories above it.
+    /// Adds a path with the directories above it, and with its journals.
     pub(crate) fn add_named(&mut self, named: &Path) -> io::Result<()> {
         let mut path = Vec::new();
         for name in named.iter().map(|it| it.as_bytes()) {
@@ -334,6 +362,7 @@ impl Selection {
                 break;
             }
         }
+        self.add_journals(&path);
         Ok(())
     }
 

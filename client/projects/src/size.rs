@@ -6,7 +6,11 @@ use std::fmt;
 use std::path::PathBuf;
 
 use crate::files::{self, as_path};
+use crate::omission::OmissionCause;
+use crate::result_mark;
+use crate::selection::RESULT_LEN_MAX;
 use crate::selection::{ProjectError, Selection};
+use crate::snapshot::Snapshot;
 use crate::{ENTRIES_MAX, PROJECT_LEN_MAX, format_size};
 
 /// How many files and directories an error names.
@@ -73,4 +77,17 @@ impl Selection {
             directories: largest(directories.into_iter().collect()),
         })))
     }
+}
+
+/// Whether a snapshot lacks an earlier result only because of its size.
+pub fn has_large_result(snapshot: &Snapshot) -> bool {
+    let ignored = (snapshot.omitted.iter()).filter(|(_, cause)| **cause == OmissionCause::Ignored);
+    ignored
+        .map(|(path, _)| snapshot.root.join(path))
+        .any(|path| {
+            result_mark::is_on(&path)
+                && path
+                    .metadata()
+                    .is_ok_and(|it| it.is_file() && it.len() > RESULT_LEN_MAX)
+        })
 }

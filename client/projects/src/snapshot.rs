@@ -116,6 +116,9 @@ pub(crate) fn read_entry(
         contents: selected.target.clone(),
         ..ManifestEntry::default()
     };
+    if selected.stamp.kind().is_dir() {
+        entry.modified_ns = selected.stamp.modified_ns;
+    }
     if !selected.stamp.kind().is_file() {
         return Ok(Ok(entry));
     }

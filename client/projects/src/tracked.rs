@@ -71,6 +71,8 @@ pub struct TrackedTree {
     knows_differing: bool,
     /// The entries that are known to be absent.
     missing: BTreeSet<Vec<u8>>,
+    /// The directories that may have another time. Programs look for their newest one.
+    retimed: BTreeSet<Vec<u8>>,
     /// What does not come back, and has been reported.
     skipped: BTreeSet<Vec<u8>>,
     n_listings: u64,
@@ -227,6 +229,7 @@ impl TrackedTree {
         for scope in scopes {
             let mut directories = Vec::new();
             self.n_listings += 1;
+            self.retimed.insert(files::split(&scope).0.to_owned());
             walk(root, &scope, &mut |found| {
                 if found.is_directory_with_other_mode() {
                     reset_mode(found.parent, found.name)?;
@@ -235,9 +238,19 @@ impl TrackedTree {
                     Some(entry) => {
                         entry.listing = self.n_listings;
                         self.missing.remove(found.path);
+                        if found.stamp.kind().is_dir()
+                            && found.stamp.modified_ns != entry.version.modified_ns
+                        {
+                            self.retimed.insert(found.path.to_owned());
+                        }
                     }
-                    None if found.stamp.kind().is_dir() => directories.push(found.path.to_owned()),
-                    None => unlinkat(found.parent, found.name, AtFlags::empty())?,
+                    None => {
+                        self.retimed.insert(files::split(found.path).0.to_owned());
+                        match found.stamp.kind().is_dir() {
+                            true => directories.push(found.path.to_owned()),
+                            false => unlinkat(found.parent, found.name, AtFlags::empty())?,
+                        }
+                    }
                 }
                 Ok(true)
             })?;
@@ -268,10 +281,22 @@ impl TrackedTree {
             let (directory, name) = files::split(path);
             if parent.0 != directory {
                 parent = (directory, files::open_directory(root, directory)?);
+                self.retimed.insert(directory.to_owned());
             }
+            (self.retimed).extend(entry.version.kind().is_dir().then(|| path.clone()));
             create(&parent.1, path, &entry.version, source)?;
             entry.stamp = FileStamp::at(&parent.1, name)?;
             n_written += 1;
+        }
+        for path in std::mem::take(&mut self.retimed) {
+            // The snapshots of release 0.3.0 have no times for directories.
+            let version = self
+                .version(&path)
+                .filter(|it| it.kind().is_dir() && it.modified_ns > 0);
+            if let Some(nanos) = version.map(|it| it.modified_ns.unsigned_abs()) {
+                let time = UNIX_EPOCH + Duration::from_nanos(nanos);
+                let _of_another_user = files::open_directory(root, &path)?.set_modified(time);
+            }
         }
         self.knows_differing = true;
         Ok(n_written)
@@ -283,7 +308,7 @@ impl TrackedTree {
     /// # Errors
     /// The directory cannot be read.
     pub fn changes(&mut self, root: &File, scopes: &[&[u8]]) -> io::Result<Vec<ResultHeader>> {
-        let (mut changes, mut deletions, mut differing) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let (mut changes, mut differing) = (Vec::new(), BTreeSet::new());
         self.expire();
         self.n_listings += 1;
         for scope in scopes {
@@ -301,7 +326,7 @@ impl TrackedTree {
                 add_scope(&mut differing, found.path);
                 let base = entry.map(|it| &it.version);
                 if base.is_some_and(|it| it.kind().is_dir() != found.stamp.kind().is_dir()) {
-                    deletions.push(ResultHeader::deletion(found.path.to_owned(), false));
+                    changes.push(ResultHeader::deletion(found.path.to_owned(), false));
                 }
                 let change = describe(found, base)?;
                 let change =
@@ -316,15 +341,13 @@ impl TrackedTree {
                 let parent = self.entries.get(files::split(path).0);
                 let is_highest =
                     path == scope || parent.is_none_or(|it| it.listing == self.n_listings);
-                deletions.push(ResultHeader::deletion(path.clone(), is_highest));
+                changes.push(ResultHeader::deletion(path.clone(), is_highest));
                 add_scope(&mut differing, path);
             }
         }
         (self.differing, self.knows_differing) = (differing, true);
-        // A directory follows its entries, and a database the deletion of its journal.
-        deletions.sort_by(|a, b| b.path.cmp(&a.path));
-        deletions.append(&mut changes);
-        Ok(deletions)
+        changes.sort_by(ResultHeader::delivery_order);
+        Ok(changes)
     }
 
     /// Expects nothing at or below a path.

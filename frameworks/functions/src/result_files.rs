@@ -40,7 +40,7 @@ pub struct ResultFiles {
     followed_by_inputs: Arc<Mutex<BTreeSet<PathBuf>>>,
     /// The paths that commands have written, if later commands get them.
     pub(crate) written: Option<Vec<PathBuf>>,
-    /// Every worker makes the same ones.
+    /// The notes that many commands cause.
     remarks: BTreeSet<String>,
     spool: Spool,
 }
@@ -98,13 +98,16 @@ impl ResultFiles {
         directory.is_durable = self.is_durable;
         directory.follows_deletions = self.follows_deletions;
         directory.shares_results = self.written.is_some();
+        directory.caller = directory
+            .shares_results
+            .then(std::os::unix::process::parent_id);
         let origin = ResultOrigin::new(number.to_string(), self.submitted_ns);
         let mut delivery = directory.begin(&origin);
         delivery.is_of_failure = !is_success;
 
         let (mut printed, mut rest, mut rest_len) =
             (ResultBody::default(), JobOutput::default(), 0);
-        let mut records = body.records().peekable();
+        let (mut records, mut failure) = (body.records().peekable(), None);
         while let Some(record) = records.next().transpose()? {
             if let Some(file) = record.file.as_ref().filter(|_| is_whole) {
                 let path = enclosed(&self.start.join(Path::new(OsStr::from_bytes(&file.path))));
@@ -118,7 +121,9 @@ impl ResultFiles {
                     skipped: file.skipped.clone(),
                     modified_ns: file.modified_ns.unwrap_or_default(),
                 };
-                delivery.add(&header, &mut FileData(&mut records, Bytes::new()))?;
+                // Nothing keeps the other files for a second attempt.
+                let added = delivery.add(&header, &mut FileData(&mut records, Bytes::new()));
+                failure = failure.or_else(|| added.err());
             } else if !record.stdout.is_empty() || !record.stderr.is_empty() {
                 rest_len += record.encoded_len();
                 rest.records.push(record);
@@ -136,8 +141,13 @@ impl ResultFiles {
         self.written
             .iter_mut()
             .for_each(|it| it.append(&mut report.paths));
+        if let Some(error) = failure {
+            anyhow::bail!("{error}; correct that, and run its command again");
+        }
         report.notes.retain(|note| match note {
-            ResultNote::Remark(text) => self.remarks.insert(text.clone()),
+            ResultNote::Remark(_) | ResultNote::MadeTwice(_) => {
+                self.remarks.insert(note.to_string())
+            }
             _ => true,
         });
         Ok((printed, report.notes))
@@ -208,7 +218,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let mut downloads = ResultFiles::new(directory.path().to_owned(), 0, true);
         let mut extract = |body, end, is_whole| downloads.extract(body, end, is_whole);
-        for (number, text, n_notes) in [(1, "a", 0), (2, "a", 0), (3, "b", 1)] {
+        for (number, text, n_notes) in [(1, "a", 0), (2, "a", 1), (3, "b", 1)] {
             let (rest, notes) = extract(body("d/x", S_IFREG, text), (number, true), true).unwrap();
             assert_eq!((rest.records().count(), notes.len()), (1, n_notes));
         }

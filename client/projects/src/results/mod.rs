@@ -23,7 +23,7 @@ use crate::digest::read_chunks;
 use crate::files::{self, FileStamp, as_path};
 use crate::notes::{ResultNote, ResultReport};
 use crate::omission::{self, OmissionCause, TEMPORARY_PREFIX};
-use crate::{place, replaced, result_mark};
+use crate::{journals, place, replaced, result_mark};
 
 /// Makes the last check and the rename of a file one step among this process's deliveries. There
 /// are many locks, so that a hung file server stops few other users.
@@ -43,6 +43,8 @@ pub struct ResultDirectory {
     pub shares_results: bool,
     /// Whether the earlier results that a command has deleted go too.
     pub follows_deletions: bool,
+    /// The process whose open files keep their inodes, such as an executor's caller.
+    pub caller: Option<u32>,
     /// The links that the commands got as directories. No other link is followed.
     pub followed: BTreeSet<PathBuf>,
 }
@@ -82,6 +84,7 @@ impl ResultDirectory {
             is_durable: true,
             shares_results: false,
             follows_deletions: true,
+            caller: None,
             followed: BTreeSet::new(),
         })
     }
@@ -206,13 +209,15 @@ impl ResultDelivery<'_> {
         let guarded = files::names(&header.path).enumerate().position(is_guarded);
         let guarded = guarded.filter(|_| header.base.is_none());
         if kind.is_dir() {
-            return self.enter(&header.path, guarded).map(drop);
+            return self
+                .enter(&header.path, guarded, header.mode | 0o700)
+                .map(drop);
         }
         let (parent, name) = files::split(&header.path);
-        let (directory, directory_path) = self.enter(parent, guarded)?;
+        let (directory, directory_path) = self.enter(parent, guarded, 0o777)?;
         let draft = self.draft.clone();
         let remove_draft = || rustix::fs::unlinkat(&directory, &*draft, AtFlags::empty());
-        let has_journal = self.has_stale_journal(&header.path);
+        let has_journal = self.has_stale_journal(&directory, &header.path);
         let first =
             usize::from(has_journal || guarded == Some(files::names(&header.path).count() - 1));
         let is_outside = (path.ancestors()).any(|it| self.directory.followed.contains(it))
@@ -251,8 +256,11 @@ impl ResultDelivery<'_> {
             };
             self.report.note(note(path, as_path(&placed).to_owned()));
         }
-        self.journals
-            .extend(removal::is_journal(&placed).then_some((placed, true)));
+        self.journals.extend(
+            journals::database_of(&placed)
+                .is_some()
+                .then_some((placed, true)),
+        );
         self.changed.insert(directory_path);
         self.report.n_files += 1;
         Ok(())
@@ -277,8 +285,13 @@ impl ResultDelivery<'_> {
     }
 
     /// Opens or creates a directory, and returns it with its path. That differs if the user has a
-    /// file or a link in its place, and at the depth `guarded`.
-    fn enter(&mut self, wanted: &[u8], guarded: Option<usize>) -> io::Result<(File, Vec<u8>)> {
+    /// file or a link in its place, and at the depth `guarded`. A new one gets `mode`.
+    fn enter(
+        &mut self,
+        wanted: &[u8],
+        guarded: Option<usize>,
+        mode: u32,
+    ) -> io::Result<(File, Vec<u8>)> {
         let (mut directory, mut path) = (self.directory.root.try_clone()?, Vec::new());
         let origin = self.origin;
         'names: for (depth, name) in files::names(wanted).filter(|it| !it.is_empty()).enumerate() {
@@ -286,7 +299,7 @@ impl ResultDelivery<'_> {
                 .versions_of(name)
                 .skip((guarded == Some(depth)).into())
             {
-                match rustix::fs::mkdirat(&directory, &*name, files::permissions(0o777)) {
+                match rustix::fs::mkdirat(&directory, &*name, files::permissions(mode)) {
                     Ok(()) => drop(self.changed.insert(path.clone())),
                     Err(Errno::EXIST) => {}
                     Err(errno) => return Err(errno.into()),

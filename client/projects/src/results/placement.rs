@@ -11,6 +11,8 @@ use crate::archive::ResultHeader;
 use crate::delivery::ResultOrigin;
 use crate::digest::read_chunks;
 use crate::files::{self, FileStamp};
+use crate::notes::ResultNote;
+use crate::open_files::written_inodes;
 use crate::result_mark;
 
 /// What a name in the user's directory holds.
@@ -32,6 +34,8 @@ enum Placement {
     /// It takes the name of an earlier result, which is kept for a while.
     KeepEarlier,
     AlreadyThere,
+    /// Another command has made the same change. If both have appended or counted, one is missing.
+    MadeTwice,
     NextName,
 }
 
@@ -75,6 +79,11 @@ impl ExistingFile {
         (self.origin.as_ref()).is_some_and(|it| it.submitted_ns == origin.submitted_ns)
     }
 
+    /// Whether the user has written or edited it.
+    pub(super) const fn is_users(&self) -> bool {
+        self.origin.is_none()
+    }
+
     fn is_of_command(&self, origin: &ResultOrigin) -> bool {
         self.origin.as_ref() == Some(origin)
     }
@@ -103,12 +112,15 @@ impl ExistingFile {
             true => self.is_earlier(origin),
             false => self.is_of_command(origin),
         };
+        let has_data = self.stamp.kind().is_file() && self.stamp.len > 0;
+        let is_change = has_data && result.is_own_name && base != Some(result.contents);
         match (is_earlier, is_equal) {
             _ if is_seen && is_equal => Placement::Replace,
             _ if is_seen => Placement::KeepSeen,
             // The new mark keeps the other jobs of its array from taking the name.
             (true, true) => Placement::Replace,
             (true, false) => Placement::KeepEarlier,
+            (false, true) if is_change && !self.is_users() => Placement::MadeTwice,
             (false, true) => Placement::AlreadyThere,
             (false, false) => Placement::NextName,
         }
@@ -155,6 +167,11 @@ impl ResultDelivery<'_> {
                 });
                 match placement {
                     Placement::AlreadyThere => return Ok(name),
+                    Placement::MadeTwice => {
+                        let path = files::as_path(&header.path).to_owned();
+                        self.report.note(ResultNote::MadeTwice(path));
+                        return Ok(name);
+                    }
                     Placement::NextName => break,
                     Placement::Replace | Placement::KeepSeen | Placement::KeepEarlier => {}
                 }
@@ -173,6 +190,14 @@ impl ResultDelivery<'_> {
                     return self.complete(&file, header, contents).map(|()| name);
                 }
                 if let Some(stamp) = stamp.filter(|_| placement == Placement::KeepSeen) {
+                    let is_open = |caller| written_inodes(caller).contains(&stamp.inode);
+                    if FileType::from_raw_mode(header.mode).is_file()
+                        && self.directory.caller.is_some_and(is_open)
+                        && stamp.mode & 0o200 != 0
+                    {
+                        let file = self.overwrite_seen(directory, directory_path, &name)?;
+                        return self.complete(&file, header, contents).map(|()| name);
+                    }
                     let _as_locally = self.keep_seen(directory, directory_path, &name, stamp.len);
                 }
                 // That fails behind a link or a mount, where both versions then stay side by side.

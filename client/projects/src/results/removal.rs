@@ -3,7 +3,7 @@
 //! A file that the user has written or edited is never deleted.
 
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::{self, Seek as _};
 
 use rustix::fs::{AtFlags, OFlags};
 use rustix::io::Errno;
@@ -13,24 +13,12 @@ use super::{ResultDelivery, rename};
 use crate::archive::ResultHeader;
 use crate::files::{self, FileStamp, as_path};
 use crate::notes::ResultNote;
-use crate::{replaced, result_mark};
+use crate::{journals, replaced, result_mark};
 
-/// SQLite applies the files with these endings to the database beside them, whichever version that is.
-const JOURNAL_SUFFIXES: [&[u8]; 2] = [b"-journal", b"-wal"];
 /// An executor's calls may replace a file without end.
 const SEEN_VERSIONS_MAX: usize = 10;
 /// A program usually replaces its files, so they get a note only if they take this much room.
 const QUIET_LEN_MAX: u64 = 16 << 20;
-
-pub(super) fn is_journal(path: &[u8]) -> bool {
-    JOURNAL_SUFFIXES.iter().any(|it| path.ends_with(it))
-}
-
-fn is_database(directory: &File, name: &[u8]) -> bool {
-    let mut start = [0; 16];
-    let file = files::open_entry(directory, name, OFlags::RDONLY);
-    file.and_then(|mut it| it.read_exact(&mut start)).is_ok() && start == *b"SQLite format 3\0"
-}
 
 impl ResultDelivery<'_> {
     /// Follows the deletion of an earlier result, or of a directory that had only such results.
@@ -50,7 +38,7 @@ impl ResultDelivery<'_> {
             self.report
                 .note(ResultNote::NotDeleted(as_path(path).to_owned()));
             self.journals
-                .extend(is_journal(path).then(|| (path.clone(), false)));
+                .extend(journals::database_of(path).map(|_| (path.clone(), false)));
         }
     }
 
@@ -78,20 +66,37 @@ impl ResultDelivery<'_> {
         Ok(())
     }
 
-    /// Whether the user keeps a journal that the command has applied to its version of this file.
-    pub(super) fn has_stale_journal(&self, path: &[u8]) -> bool {
-        let stays = |suffix: &&[u8]| self.journals.get(&[path, suffix].concat()) == Some(&false);
-        !self.journals.is_empty() && JOURNAL_SUFFIXES.iter().any(stays)
+    /// Whether the user keeps a journal that the command has applied to its version of this file, or
+    /// has not seen.
+    pub(super) fn has_stale_journal(&self, directory: &File, path: &[u8]) -> bool {
+        let is_unseen = |name: &[u8]| {
+            let submitted_ns = self.origin.submitted_ns.cast_signed();
+            let stamp = FileStamp::at(directory, name).ok().flatten();
+            stamp.is_some_and(|it| {
+                it.len > 0
+                    && it.changed_ns >= submitted_ns
+                    && ExistingFile::read(directory, name, it).is_users()
+            })
+        };
+        let is_stale = |journal: &Vec<u8>| match self.journals.get(journal) {
+            Some(has_arrived) => !has_arrived,
+            None => {
+                !self.directory.shares_results
+                    && is_unseen(files::split(journal).1)
+                    && journals::is_database(directory, files::split(path).1)
+            }
+        };
+        journals::of(path).iter().any(is_stale)
     }
 
     /// Removes the journals of an earlier version of a file, such as those of a failed attempt. An
     /// executor's worker reports each deletion, and may still be using its journal.
     pub(super) fn remove_journals(&mut self, directory: &File, parent: &[u8], name: &[u8]) {
-        for name in JOURNAL_SUFFIXES.map(|it| [name, it].concat()) {
+        for name in journals::of(name) {
             if !self.directory.shares_results
                 && !self.journals.contains_key(&files::join(parent, &name))
                 && let Ok(Some(stamp)) = FileStamp::at(directory, &name)
-                && is_database(directory, &self.draft)
+                && journals::is_database(directory, &self.draft)
             {
                 let _stays = self.remove_result(directory, parent, &name, stamp);
             }
@@ -106,7 +111,7 @@ impl ResultDelivery<'_> {
         n_max: usize,
     ) -> io::Result<(File, Vec<u8>)> {
         let top = replaced::create(&self.directory.root, self.origin.submitted_ns)?;
-        let (kept, kept_path) = self.enter(&files::join(&top, directory_path), None)?;
+        let (kept, kept_path) = self.enter(&files::join(&top, directory_path), None, 0o777)?;
         let is_free = |it: &Vec<u8>| FileStamp::at(&kept, it).is_ok_and(|it| it.is_none());
         let free = self.origin.versions_of(name).take(n_max).find(is_free);
         self.changed.insert(kept_path);
@@ -139,6 +144,24 @@ impl ResultDelivery<'_> {
             .or_else(|_| rename((directory, name), (&kept, &free), true))?;
         self.seen.push((files::join(directory_path, name), len));
         Ok(())
+    }
+
+    /// Writes the draft into the version that the command got, after it has kept a copy of that.
+    pub(super) fn overwrite_seen(
+        &mut self,
+        directory: &File,
+        directory_path: &[u8],
+        name: &[u8],
+    ) -> io::Result<File> {
+        let mut file = files::open_entry(directory, name, OFlags::RDWR)?;
+        if let Ok((kept, free)) = self.find_room(directory_path, name, SEEN_VERSIONS_MAX) {
+            let len = io::copy(&mut file, &mut files::create_entry(&kept, &free, 0o600)?)?;
+            self.seen.push((files::join(directory_path, name), len));
+            file.rewind()?;
+        }
+        let mut draft = files::open_entry(directory, &self.draft, OFlags::RDONLY)?;
+        let len = io::copy(&mut draft, &mut file)?;
+        file.set_len(len).map(|()| file)
     }
 
     /// Says where the versions are that the command got, if the user may look for them.

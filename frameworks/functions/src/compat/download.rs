@@ -70,7 +70,10 @@ impl Downloads {
                 ResultNote::Failed(path, other) => Some(DownloadNote::Failed(path, other)),
                 ResultNote::NotDeleted(path) => Some(DownloadNote::NotDeleted(path)),
                 ResultNote::Skipped(path, _) => Some(DownloadNote::Skipped(path)),
-                ResultNote::Replaced { .. } | ResultNote::Remark(_) | ResultNote::More(_) => None,
+                ResultNote::Replaced { .. }
+                | ResultNote::MadeTwice(_)
+                | ResultNote::Remark(_)
+                | ResultNote::More(_) => None,
             }));
         Ok(rest)
     }

@@ -291,14 +291,15 @@ impl ReturnedFiles {
             .remove(&call)
             .transpose()?
             .unwrap_or_default();
-        for note in self.files.extract(body, (worker, true), true)?.1 {
-            record::put(out, record::NOTE, note.to_string().as_bytes());
-        }
+        let extracted = self.files.extract(body, (worker, true), true);
         if let Some(shared) = &self.shared {
             let written = self.files.written.replace(Vec::new());
             lock(shared)
                 .project
                 .on_delivered(written.unwrap_or_default());
+        }
+        for note in extracted?.1 {
+            record::put(out, record::NOTE, note.to_string().as_bytes());
         }
         Ok(())
     }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_framework_sdk::runtime::now;
+use allotment_projects::internal::written_inodes;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
@@ -63,13 +64,25 @@ impl RuntimeProcessGroup {
 
     /// The inodes of the files that the first process has open for writing.
     pub(super) fn written_inodes(&self) -> BTreeSet<u64> {
-        let descriptors = std::fs::read_dir(format!("/proc/{}/fd", self.id));
-        (descriptors.into_iter().flatten().flatten())
-            .filter(|link| link.metadata().is_ok_and(|it| it.mode() & 0o200 != 0))
-            .filter_map(|link| link.path().metadata().ok())
-            .filter(std::fs::Metadata::is_file)
-            .map(|it| it.ino())
-            .collect()
+        written_inodes(self.id.as_raw().unsigned_abs())
+    }
+
+    /// A file below `top` that the first process has open only for writing. Databases also read
+    /// theirs, and flush them at each commit.
+    pub(super) fn written_file_below(&self, top: &Path) -> Option<PathBuf> {
+        let descriptors = std::fs::read_dir(format!("/proc/{}/fd", self.id)).ok()?;
+        (descriptors.flatten())
+            .filter(|link| link.metadata().is_ok_and(|it| it.mode() & 0o600 == 0o200))
+            .find_map(|link| {
+                Some(
+                    link.path()
+                        .read_link()
+                        .ok()?
+                        .strip_prefix(top)
+                        .ok()?
+                        .to_owned(),
+                )
+            })
     }
 
     /// The files below `top` that its first process has as shared, writable memory maps.

@@ -67,6 +67,8 @@ pub(super) struct Workspace {
     touched: Option<Vec<PathBuf>>,
     /// The changed files that were still being written.
     postponed: Vec<PathBuf>,
+    /// Whether Python has opened a file since the last remark was considered.
+    may_have_open_files: bool,
     /// The files that Python can write through a memory map.
     mapped: BTreeSet<PathBuf>,
 }
@@ -152,6 +154,7 @@ impl Workspace {
             .is_none_or(|it| it.has_opened.replace(false) != Some(false))
         {
             self.mapped = process.written_maps_below(self.top());
+            self.may_have_open_files = true;
         }
         // A write through a memory map has no event, and need not change the file's time.
         for path in self.mapped.iter().filter(|_| !is_running) {
@@ -193,6 +196,16 @@ impl Workspace {
         }
         self.watch_touched();
         Ok(changes)
+    }
+
+    /// The remark on a file that Python keeps open between calls, and may not have flushed.
+    pub(super) fn take_open_remark(&mut self, process: &RuntimeProcessGroup) -> Option<String> {
+        let path = std::mem::take(&mut self.may_have_open_files)
+            .then(|| process.written_file_below(self.top()))??;
+        Some(format!(
+            "a worker keeps {} open, and stops without closing it; flush or close it in each call, or its last writes are lost",
+            path.display()
+        ))
     }
 
     /// A directory that looks the same may be a new one, which is not watched yet.

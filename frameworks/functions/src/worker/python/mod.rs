@@ -307,6 +307,12 @@ impl PythonProcess {
         }
         let files = (self.copy.as_mut()).map(|it| it.keep_changes(&self.group, is_running));
         let files = files.transpose()?.unwrap_or_default();
+        if let Some(copy) = self.copy.as_mut().filter(|_| !is_running)
+            && self.calls.lock().queue.is_empty()
+            && let Some(remark) = copy.take_open_remark(&self.group)
+        {
+            record::put(&mut self.unsent, record::NOTE, remark.as_bytes());
+        }
         if files.is_empty() {
             return Ok(false);
         }
