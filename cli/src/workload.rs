@@ -9,7 +9,7 @@ use allotment_projects::choice::ProjectRequest;
 use allotment_types::{Fixed, Role};
 
 use crate::exit::CliError;
-use crate::queue::project::ProjectFlags;
+use crate::queue::project::{self, ProjectFlags};
 
 /// Where and how long a command runs, and with which variables and files.
 #[derive(Debug, clap::Args)]
@@ -64,6 +64,9 @@ impl WorkloadFlags {
         let mut request = self.project.request(words)?.filter(|_| workdir.is_none());
         if let Some(request) = &mut request {
             request.has_own_files = image.is_some();
+            if image.is_none() {
+                project::note_if_unnamed(request);
+            }
         }
         Ok(request)
     }

@@ -18,6 +18,8 @@ use allotment_batch::internal::project::JobProject;
 use allotment_batch::internal::submit::paths::{self, PathField};
 use allotment_batch::internal::submit::spec::PROC_PLACEHOLDER;
 use allotment_batch::internal::submit::{self, SubmissionForm};
+use allotment_projects::ENTRIES_MAX;
+use allotment_projects::command::mentioned;
 use allotment_proto::allot::{SubmittedCluster, WaitJobsRequest};
 use allotment_types::{Fixed, Role};
 use anyhow::Context as _;
@@ -147,7 +149,7 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
     }
     let absolute = |path: Option<PathBuf>| path.map(|p| text(&directory.join(indexed(&text(&p)))));
     let (owner, flags) = (allotment_operator::host::user(), &args.workload);
-    let named = first_command(&args.command, args.array.as_ref());
+    let named = naming_words(&args.command, args.array.as_ref());
     let request = flags.project(&named, args.image.as_deref(), args.workdir.as_deref())?;
     let workdir = args.workdir.as_deref();
     let workdir = workdir.map(|it| workload::directory(it, args.image.is_some()));
@@ -247,13 +249,26 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
     code
 }
 
-/// The command of an array's first job.
-fn first_command(words: &[String], array: Option<&ArrayRequest>) -> Vec<String> {
+/// The command of an array's first job, followed by the paths that its other jobs may name.
+fn naming_words(words: &[String], array: Option<&ArrayRequest>) -> Vec<String> {
     let Some(array) = array else {
         return words.to_vec();
     };
     let index = array.indices.bounds().0.to_string();
-    words.iter().map(|it| with_index(it, &index)).collect()
+    let mut all = Vec::from_iter(words.iter().map(|it| with_index(it, &index)));
+    let texts = mentioned(&Vec::from_iter(
+        words.iter().map(|it| it.clone().into_bytes()),
+    ));
+    for text in texts.into_iter().flat_map(String::from_utf8) {
+        // The words of a line for the shell are among the texts too.
+        if with_index(&text, "0") != with_index(&text, "1")
+            && !text.contains(['|', '<', '>', ';', '&'])
+        {
+            let others = array.indices.iter().skip(1).take(ENTRIES_MAX);
+            all.extend(others.map(|it| with_index(&text, &it.to_string())));
+        }
+    }
+    all
 }
 
 /// Fails if the queue is too old for a job's options, or would not run it in `role`.

@@ -10,7 +10,7 @@ use allotment_batch::internal::client::projects::upload;
 use allotment_projects::choice::{ProjectChoice, ProjectRequest};
 use allotment_projects::command::NamedPaths;
 use allotment_projects::format_size;
-use allotment_projects::internal::{followed_links, has_large_result, origin_of};
+use allotment_projects::internal::{followed_links, lacks_results, origin_of};
 use allotment_projects::omission::OmissionCause;
 use allotment_projects::selection::{ProjectError, Selection};
 use allotment_projects::snapshot::Snapshot;
@@ -27,6 +27,8 @@ use crate::output::{self, LaunchProgress};
 const ATTEMPTS: u32 = 3;
 /// How many of the omitted paths the summary names.
 const OMITTED_MAX: usize = 20;
+/// A command that starts beside one of these probably needs its directory.
+const PROJECT_MARKERS: [&str; 4] = [".git", "Makefile", "Snakefile", "pyproject.toml"];
 /// The queue keeps a snapshot for a day.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -117,6 +119,21 @@ pub(crate) fn choose(request: &ProjectRequest) -> anyhow::Result<ProjectChoice> 
         output::note(&note.to_string());
     }
     Ok(choice)
+}
+
+/// Tells the user if a command is about to run without the directory that it may need.
+pub(crate) fn note_if_unnamed(request: &ProjectRequest) {
+    if request.directory.is_none()
+        && request.named.paths.is_empty()
+        && request.named.outside.is_none()
+        && PROJECT_MARKERS
+            .iter()
+            .any(|it| request.current.join(it).exists())
+    {
+        output::note(
+            "this directory is not sent, because the command names none of its files; pass `--project .` or --no-project",
+        );
+    }
 }
 
 /// A directory among the user's caches. It may not exist yet.
@@ -250,8 +267,8 @@ fn summary(snapshot: &Snapshot, sent_len: u64) -> String {
     if omitted.len() > OMITTED_MAX {
         line += " and more; see `allot project show`";
     }
-    if has_large_result(snapshot) {
-        line += "; the command does not get ignored results above 1 MiB";
+    if lacks_results(snapshot) {
+        line += "; ignored results are sent only up to 1 MiB each and 16 MiB together";
     }
     if !omitted.is_empty() {
         line += "; a line `!PATH` in .allotignore sends one";

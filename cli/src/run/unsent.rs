@@ -39,15 +39,6 @@ pub(super) fn notes(words: &[String], update: &Update) -> Vec<String> {
             "{path} was not sent, because its path is absolute; if the agent lacks it, pass `--project .`"
         ));
     }
-    if update.state == TaskState::TaskFailed
-        && words.first().is_some_and(|it| it == "make")
-        && Path::new("Makefile").exists()
-    {
-        notes.push(
-            "your Makefile was not sent, because the command names no file; pass `--project .`"
-                .to_owned(),
-        );
-    }
     notes
 }
 

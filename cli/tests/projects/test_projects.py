@@ -160,8 +160,9 @@ class Commands(Cluster):
         self.write("go.sh", "true")
         self.assertIn("the command wrote made, but nothing comes back", self.sh("allot run -- touch made")[1])
         self.assertIn(f"{self.top}/go.sh was not sent", self.sh("! allot run -- sh $PWD/go.sh")[1])
-        self.assertIn("your Makefile was not sent", self.sh("touch Makefile; ! allot run -- make")[1])
         self.assertEqual(self.sh("allot run -- true; allot run --no-project -- touch made")[1], "")
+        _, said = self.sh("touch Makefile; allot run -- ls; allot job run --wait -- ls; allot map ls ::: .; allot run --no-project -- ls")
+        self.assertEqual(said.count("this directory is not sent"), 3, said)
 
     def test_results_keep_their_times_and_their_links_lead_into_the_project(self):
         self.write("go.sh", "mkdir d; touch -d @1000000000.5 d/a; ln -s $MESOS_SANDBOX/project/d/a d/b")
@@ -293,10 +294,41 @@ class Commands(Cluster):
 
     def test_a_large_ignored_result_is_named_with_its_limit_and_its_directory(self):
         self.write(".gitignore", "ck/\n")
-        self.write("go.sh", "mkdir -p ck; seq 999999 > ck/$(ls ck | wc -l)")
-        _, said = self.sh("allot run -- sh go.sh; allot run -- sh go.sh")
-        self.assertIn("does not get ignored results above 1 MiB", said)
+        self.write("go.sh", "mkdir -p ck; seq $1 999999 > ck/$(ls ck | wc -l)")
+        _, said = self.sh("allot run -- sh go.sh 1; allot run -- sh go.sh 2")
+        self.assertIn("ignored results are sent only up to 1 MiB", said)
+        self.assertIn("the command did not get ck/0, so if it should add to that", said)
         self.assertIn("add `!/ck/`", said)
+
+    def test_a_read_only_result_is_a_result(self):
+        self.write(".gitignore", "r\n")
+        self.write("go.sh", "cat r; rm -f r; echo $1 > r; chmod a-w r")
+        # Root could mark a file that it may not write.
+        run = "setpriv --bounding-set=-dac_override,-fowner allot run -- sh go.sh"
+        self.assertEqual(self.sh(f"{run} 1; {run} 2; cat r*; stat -c %a r")[0], "1\n2\n444\n")
+
+    def test_files_keep_the_order_of_their_times(self):
+        self.write("go.sh", "[ a -nt b ] && [ b -nt c ] && [ c -nt link ] && stat -c %Y link")
+        for command, ahead in itertools.product(["allot run -- sh go.sh", "allot map -j1 sh go.sh ::: 1 2 | uniq"], [0, 600]):
+            touches = "".join(f"touch -d '{ahead} seconds' {name}; sleep 0.02; " for name in "cba")
+            printed, _ = self.sh(f"ln -sf go.sh link; touch -h -d @1000 link; {touches} {command}")
+            self.assertEqual(printed, "1000\n", (command, ahead))
+
+    def test_each_job_of_an_array_gets_the_ignored_file_that_it_names(self):
+        self.write(".gitignore", "*.fq\n")
+        printed, _ = self.sh("seq 3 > s1.fq; seq 5 > s2.fq; allot job run --array 1-2 --wait -- sh -c 'wc -l < s%a.fq > n%a' >&2; cat n?")
+        self.assertEqual(printed, "3\n5\n")
+
+    def test_a_link_into_the_repository_is_left_out_or_sent_as_its_file(self):
+        self.write(".git/annex/key", "data")
+        printed, said = self.sh("ln -s .git/annex/key a; allot run -- cat a; allot run --project . -- true")
+        self.assertEqual(printed, "data")
+        self.assertIn("left out a (link out of the project)", said)
+
+    def test_an_earlier_job_does_not_replace_the_result_of_a_later_one(self):
+        self.write("go.sh", "echo $1 > out")
+        printed, _ = self.sh("allot run -- sh go.sh 1; id=$(submit -- sh go.sh 2); allot run -- sh go.sh 1; allot job wait $id >&2; cat out out.~*")
+        self.assertEqual(printed, "1\n2\n")
 
     def test_an_absolute_link_into_the_project_is_replaced(self):
         self.write("go.sh", "touch $1.pt; ln -sfn $PWD/$1.pt latest")
@@ -467,6 +499,17 @@ class Executor(Cluster):
             """)
         printed, _ = self.sh("mkdir out; unshare --mount sh -ec 'mount --bind -o ro out out; $PYTHON main.py'")
         self.assertRegex(printed, "cannot deliver out/a.* True")
+
+    def test_a_call_sees_that_the_caller_has_touched_a_file(self):
+        printed, _ = self.python("""
+            import time
+            with Executor(1, cpus=0.1, mem=128) as pool:
+                pool.submit(os.system, "touch in; sleep 0.05; touch out").result()
+                time.sleep(0.05)
+                Path("in").touch()
+                print(pool.submit(os.system, "[ in -nt out ]").result())
+            """)
+        self.assertEqual(printed, "0\n")
 
     def test_the_other_version_of_a_conflict_has_one_note(self):
         self.write(".gitignore", "out*\n")

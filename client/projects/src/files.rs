@@ -196,6 +196,19 @@ pub(crate) fn touch(file: &File) -> io::Result<()> {
     Ok(rustix::fs::futimens(file, &times)?)
 }
 
+/// Sets the modification time of an entry itself, unless that is unknown (0).
+pub(crate) fn set_time_of_entry(directory: &File, name: &[u8], modified_ns: i64) -> io::Result<()> {
+    let time = |tv_sec, tv_nsec| rustix::fs::Timespec { tv_sec, tv_nsec };
+    let times = rustix::fs::Timestamps {
+        last_access: time(0, rustix::fs::UTIME_OMIT),
+        last_modification: time(modified_ns / SECOND_NS, modified_ns % SECOND_NS),
+    };
+    if modified_ns > 0 {
+        rustix::fs::utimensat(directory, name, &times, AtFlags::SYMLINK_NOFOLLOW)?;
+    }
+    Ok(())
+}
+
 /// Whether `directory` is `root` or lies below it, however it was reached.
 pub(crate) fn is_within(directory: &File, root: &File) -> bool {
     let id = |file: &File| {

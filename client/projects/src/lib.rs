@@ -72,8 +72,10 @@ pub mod internal {
     pub use crate::result_mark::{mark_result, result_origin};
     pub use crate::results::{ResultDelivery, ResultDirectory};
     pub use crate::resume::{RESUMED_FILE, resume};
-    pub use crate::size::has_large_result;
-    pub use crate::tracked::{FileVersion, TrackedTree, WHOLE, contents_of, open_result};
+    pub use crate::size::lacks_results;
+    pub use crate::tracked::{
+        FileVersion, TIME_SHIFT_NS, TrackedTree, WHOLE, contents_of, open_result,
+    };
     pub use crate::watch::DirectoryWatcher;
 }
 

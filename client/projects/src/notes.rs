@@ -1,6 +1,6 @@
 //! What a delivery tells the user.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::replaced::KEPT_DAYS;
 
@@ -24,11 +24,13 @@ pub enum ResultNote {
     Outside(PathBuf, PathBuf),
     #[error("{} stays, because your journal beside it would damage the command's version, which is {}; close the database before you submit", .0.display(), .1.display())]
     Journal(PathBuf, PathBuf),
-    #[error("{} is replaced or deleted{}; its earlier version stays in {} for {KEPT_DAYS} days", path.display(), with_others(*n_others), directory.display())]
+    #[error("{} is replaced or deleted{}; its earlier version stays in {} for {KEPT_DAYS} days{}", path.display(), with_others(*n_others), directory.display(), without(unseen.as_deref()))]
     Replaced {
         path: PathBuf,
         n_others: usize,
         directory: PathBuf,
+        /// One of them that the command did not get.
+        unseen: Option<PathBuf>,
     },
     #[error("several commands wrote the same {}, each in its own copy; if they append to it or count in it, give each a file of its own", .0.display())]
     MadeTwice(PathBuf),
@@ -47,6 +49,12 @@ fn with_others(n: usize) -> String {
         0 => String::new(),
         n => format!(", like {n} more"),
     }
+}
+
+fn without(unseen: Option<&Path>) -> String {
+    unseen.map(Path::display).map_or_else(String::new, |path| {
+        format!("; the command did not get {path}, so if it should add to that, restore it and add `!/{path}` to .allotignore")
+    })
 }
 
 /// What a delivery has done.
@@ -80,7 +88,15 @@ impl ResultReport {
             path,
             n_others: 0,
             directory,
+            unseen: None,
         };
         self.notes.insert(0, note);
+    }
+
+    /// Adds to that note that the command did not get a version that it has replaced.
+    pub(crate) fn note_unseen(&mut self, path: &Path) {
+        if let Some(ResultNote::Replaced { unseen, .. }) = self.notes.first_mut() {
+            unseen.get_or_insert_with(|| path.to_owned());
+        }
     }
 }

@@ -18,7 +18,7 @@ use crate::{ENTRIES_MAX, PROJECT_LEN_MAX, journals, result_mark};
 
 /// An earlier result that Git ignores is sent if it has at most this size, so that a program finds
 /// its logs and counters, but a model is not uploaded for each run.
-pub(crate) const RESULT_LEN_MAX: u64 = 1 << 20;
+const RESULT_LEN_MAX: u64 = 1 << 20;
 /// The newest of them are sent, up to this size together.
 const RESULTS_LEN_MAX: u64 = 16 << 20;
 /// At most this many entries of ignored directories are examined for them.
@@ -316,13 +316,14 @@ impl Selection {
     }
 
     /// A link's target as a relative path, unless it leaves the project. There it would mean a file
-    /// of the agent.
+    /// of the agent. Git-annex keeps its files in `.git`, which counts as outside.
     fn link_within(&self, path: &[u8]) -> Option<Vec<u8>> {
         let link = self.root.join(as_path(path));
         let (written, depth) = (link.read_link().ok()?, files::names(path).count() - 1);
         let n_upwards = written.iter().filter(|it| *it == "..").count();
+        let is_sent = |it: &Path| !it.iter().any(|name| omission::is_internal(name.as_bytes()));
         let target = match link.canonicalize() {
-            Ok(real) if !real.starts_with(&self.root) => return None,
+            Ok(real) if !real.strip_prefix(&self.root).is_ok_and(is_sent) => return None,
             _ if written.is_relative() && n_upwards <= depth => written,
             real => {
                 let top = format!("./{}", "../".repeat(depth));

@@ -6,9 +6,8 @@ use std::fmt;
 use std::path::PathBuf;
 
 use crate::files::{self, as_path};
-use crate::omission::OmissionCause;
+use crate::omission::{OmissionCause, is_other_version};
 use crate::result_mark;
-use crate::selection::RESULT_LEN_MAX;
 use crate::selection::{ProjectError, Selection};
 use crate::snapshot::Snapshot;
 use crate::{ENTRIES_MAX, PROJECT_LEN_MAX, format_size};
@@ -79,15 +78,11 @@ impl Selection {
     }
 }
 
-/// Whether a snapshot lacks an earlier result only because of its size.
-pub fn has_large_result(snapshot: &Snapshot) -> bool {
-    let ignored = (snapshot.omitted.iter()).filter(|(_, cause)| **cause == OmissionCause::Ignored);
-    ignored
-        .map(|(path, _)| snapshot.root.join(path))
-        .any(|path| {
-            result_mark::is_on(&path)
-                && path
-                    .metadata()
-                    .is_ok_and(|it| it.is_file() && it.len() > RESULT_LEN_MAX)
-        })
+/// Whether a snapshot lacks an ignored file that is an earlier result.
+pub fn lacks_results(snapshot: &Snapshot) -> bool {
+    let ignored = (snapshot.omitted.iter()).filter(|(path, cause)| {
+        **cause == OmissionCause::Ignored && !is_other_version(path.as_os_str().as_encoded_bytes())
+    });
+    (ignored.map(|(path, _)| snapshot.root.join(path)))
+        .any(|it| result_mark::is_on(&it) && it.is_file())
 }

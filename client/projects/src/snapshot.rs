@@ -116,10 +116,8 @@ pub(crate) fn read_entry(
         contents: selected.target.clone(),
         ..ManifestEntry::default()
     };
-    if selected.stamp.kind().is_dir() {
-        entry.modified_ns = selected.stamp.modified_ns;
-    }
     if !selected.stamp.kind().is_file() {
+        entry.modified_ns = selected.stamp.modified_ns;
         return Ok(Ok(entry));
     }
     let filled = fill(root, &mut entry, selected.stamp, cache);

@@ -13,12 +13,14 @@ use rustix::fs::{AtFlags, FileType, OFlags, RawDir, fchmod, mkdirat, symlinkat, 
 
 use crate::archive::ResultHeader;
 use crate::digest::read_chunks;
-use crate::files::{self, FileStamp, SECOND_NS, ancestors, permissions};
+use crate::files::{self, FileStamp, ancestors, permissions};
 use crate::manifest::{Manifest, ManifestEntry, PLACEHOLDER};
 use crate::omission::{self, OmissionCause};
 use crate::selection::is_denied_or_gone;
 
 const DIRECTORY_MODE: u32 = 0o755;
+/// How much earlier than its real time a file that has just been written may appear in a copy.
+pub const TIME_SHIFT_NS: i64 = 10_000_000;
 /// The scope that has every path.
 pub const WHOLE: &[u8] = b"";
 
@@ -274,6 +276,7 @@ impl TrackedTree {
         self.expire();
         let missing = std::mem::take(&mut self.missing);
         let (mut n_written, mut parent) = (0, (WHOLE, root.try_clone()?));
+        let mut now_ns = None;
         for path in &missing {
             let Some(entry) = self.entries.get_mut(path) else {
                 continue;
@@ -284,18 +287,15 @@ impl TrackedTree {
                 self.retimed.insert(directory.to_owned());
             }
             (self.retimed).extend(entry.version.kind().is_dir().then(|| path.clone()));
-            create(&parent.1, path, &entry.version, source)?;
+            create(&parent.1, path, &entry.version, &mut now_ns, source)?;
             entry.stamp = FileStamp::at(&parent.1, name)?;
             n_written += 1;
         }
         for path in std::mem::take(&mut self.retimed) {
-            // The snapshots of release 0.3.0 have no times for directories.
-            let version = self
-                .version(&path)
-                .filter(|it| it.kind().is_dir() && it.modified_ns > 0);
-            if let Some(nanos) = version.map(|it| it.modified_ns.unsigned_abs()) {
-                let time = UNIX_EPOCH + Duration::from_nanos(nanos);
-                let _of_another_user = files::open_directory(root, &path)?.set_modified(time);
+            if let Some(version) = self.version(&path).filter(|it| it.kind().is_dir()) {
+                let directory = files::open_directory(root, &path)?;
+                let _of_another_user =
+                    files::set_time_of_entry(&directory, b".", version.modified_ns);
             }
         }
         self.knows_differing = true;
@@ -396,11 +396,17 @@ impl TrackedTree {
             return Ok(());
         }
         let mut written = None;
-        create(&parent, path, &version, &mut |_, version, file| {
-            let contents = read_chunks(&mut *data, version.len, |it| file.write_all(it))?;
-            written = Some(contents);
-            Ok(())
-        })?;
+        create(
+            &parent,
+            path,
+            &version,
+            &mut None,
+            &mut |_, version, file| {
+                let contents = read_chunks(&mut *data, version.len, |it| file.write_all(it))?;
+                written = Some(contents);
+                Ok(())
+            },
+        )?;
         let stamp = FileStamp::at(&parent, name)?;
         if let Some((contents, stamp)) = written.zip(stamp) {
             (version.contents, version.len) = (Some(contents), stamp.len);
@@ -452,7 +458,7 @@ impl TrackedTree {
         let len = file.stream_position()?;
         file.set_len(len)?;
         fchmod(&file, permissions(version.mode | 0o400))?;
-        set_past_time(&file, version.modified_ns)?;
+        set_past_time(&file, version.modified_ns, &mut None)?;
         let stamp = FileStamp::of(&file)?;
         version.len = stamp.len;
         self.forget(path);
@@ -514,7 +520,9 @@ impl TrackedTree {
             self.skipped.insert(change.path.clone());
             return Ok(());
         } else if let Some(file) = open_result(root, &mut change.clone())? {
-            let _of_another_user = set_past_time(&file, FileStamp::of(&file)?.modified_ns);
+            let written = FileStamp::of(&file)?;
+            let _of_another_user =
+                set_past_time(&file, written.modified_ns, &mut Some(written.changed_ns));
             let now = *stamp.insert(FileStamp::of(&file)?);
             (version.len, version.modified_ns) = (now.len, now.modified_ns);
             version.contents = Some(contents_of(file, now.len)?);
@@ -558,17 +566,25 @@ fn reset_mode(parent: &File, name: &[u8]) -> io::Result<()> {
     Ok(fchmod(directory, permissions(DIRECTORY_MODE))?)
 }
 
-/// Sets a time in the past, so that even a write within the same clock tick changes it.
-fn set_past_time(file: &File, wanted_ns: i64) -> io::Result<()> {
-    let stamp = FileStamp::of(file)?;
-    let modified = wanted_ns.min(stamp.changed_ns - SECOND_NS).max(0);
+/// Sets a time before `now_ns`, so that even a write within the same clock tick changes it. Later
+/// times keep their order for `make`, even if the user's clock is hours ahead.
+fn set_past_time(file: &File, wanted_ns: i64, now_ns: &mut Option<i64>) -> io::Result<()> {
+    let now_ns = match now_ns {
+        Some(now_ns) => *now_ns,
+        none => *none.insert(FileStamp::of(file)?.changed_ns),
+    };
+    let limit = now_ns - TIME_SHIFT_NS;
+    let excess = (wanted_ns.saturating_sub(limit) >> 20).clamp(0, TIME_SHIFT_NS - 1);
+    let modified = (wanted_ns.min(limit) + excess).max(0);
     file.set_modified(UNIX_EPOCH + Duration::from_nanos(modified.unsigned_abs()))
 }
 
+/// The files that are created together share `now_ns`.
 fn create(
     parent: &File,
     path: &[u8],
     version: &FileVersion,
+    now_ns: &mut Option<i64>,
     source: &mut DataSource<'_>,
 ) -> io::Result<()> {
     let name = files::split(path).1;
@@ -578,12 +594,13 @@ fn create(
     }
     if version.kind().is_symlink() {
         let target = version.contents.as_deref().unwrap_or_default();
-        return Ok(symlinkat(target, parent, name)?);
+        symlinkat(target, parent, name)?;
+        return files::set_time_of_entry(parent, name, version.modified_ns);
     }
     let mut file = files::create_entry(parent, name, 0o600)?;
     source(path, version, &mut file)?;
     fchmod(&file, permissions(version.mode | 0o400))?;
-    set_past_time(&file, version.modified_ns)
+    set_past_time(&file, version.modified_ns, now_ns)
 }
 
 /// Whether a file still is this version. One that was written again with the same contents is a

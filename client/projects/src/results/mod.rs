@@ -331,7 +331,8 @@ impl ResultDelivery<'_> {
             rustix::fs::symlinkat(&*target, directory, &*self.draft)?;
             return Ok(target);
         }
-        let mut file = files::create_entry(directory, &self.draft, header.mode | 0o400)?;
+        // Only a writable file can get its mark.
+        let mut file = files::create_entry(directory, &self.draft, header.mode | 0o600)?;
         if !std::mem::replace(&mut self.directory.has_expired, true) {
             let now_ns = FileStamp::of(&file)?.changed_ns;
             let _tried_again_next_time = replaced::expire(&self.directory.root, now_ns);
@@ -346,12 +347,15 @@ impl ResultDelivery<'_> {
     /// Gives a file that has all its data the attributes of a result.
     fn complete(&self, file: &File, header: &ResultHeader, contents: &[u8]) -> io::Result<()> {
         result_mark::write(file, self.origin, contents);
+        let stamp = FileStamp::of(file)?;
         if header.base.is_some() {
             // The umask is for new files. A file system without permissions rejects this.
             let _ = rustix::fs::fchmod(file, files::permissions(header.mode | 0o400));
+        } else if header.mode & 0o200 == 0 {
+            let _ = rustix::fs::fchmod(file, files::permissions(stamp.mode & !0o200));
         }
         // Programs look for their newest file. The agent's clock may be ahead.
-        if (1..FileStamp::of(file)?.modified_ns).contains(&header.modified_ns) {
+        if (1..stamp.modified_ns).contains(&header.modified_ns) {
             let time = UNIX_EPOCH + Duration::from_nanos(header.modified_ns.unsigned_abs());
             let _of_another_user = file.set_modified(time);
         }

@@ -104,8 +104,12 @@ impl ExistingFile {
         if result.is_of_failure && result.is_own_name && !is_equal {
             return Placement::NextName;
         }
-        let is_unshared =
-            self.is_of_submission(origin) && !self.is_of_command(origin) && !result.shares_results;
+        // Another job of its array, or a later command, may have written the same contents again.
+        let is_unshared = (self.origin.as_ref()).is_some_and(|it| {
+            it != origin
+                && (1..=it.submitted_ns).contains(&origin.submitted_ns)
+                && !result.shares_results
+        });
         let is_seen = !is_unshared && base.is_some() && self.contents.as_deref() == base;
         // The other version of a conflict waits for the user, and the next map has the same labels.
         let is_earlier = match result.is_own_name {
@@ -144,8 +148,10 @@ impl ResultDelivery<'_> {
             // The second attempt sees what another job has just delivered, which may be the same.
             for _ in 0..2 {
                 let stamp = FileStamp::at(directory, &name)?;
+                let mut is_own = false;
                 let placement = stamp.map_or(Placement::Replace, |stamp| {
                     let mut existing = ExistingFile::read(directory, &name, stamp);
+                    is_own = existing.is_of_command(origin);
                     let is_own_name = is_wanted && n == 0;
                     let base = (header.base.as_deref())
                         .filter(|_| is_own_name && (!is_outside || existing.origin.is_some()));
@@ -203,6 +209,9 @@ impl ResultDelivery<'_> {
                 // That fails behind a link or a mount, where both versions then stay side by side.
                 if keeps_earlier && self.keep(directory, directory_path, &name).is_err() {
                     break;
+                }
+                if keeps_earlier && !is_own && header.base.is_none() {
+                    self.report.note_unseen(files::as_path(&header.path));
                 }
                 // The lock covers neither other processes nor new directories.
                 let must_be_new = stamp.is_none() || keeps_earlier;

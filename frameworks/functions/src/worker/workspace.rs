@@ -487,7 +487,8 @@ impl Original {
         let version = FileVersion {
             mode: metadata.mode(),
             len: metadata.len(),
-            modified_ns: metadata.mtime().saturating_mul(SECOND_NS),
+            modified_ns: (metadata.mtime().saturating_mul(SECOND_NS))
+                .saturating_add(metadata.mtime_nsec()),
             contents: target.map(|it| it.into_os_string().into_vec()),
         };
         Ok(Self { path, version })

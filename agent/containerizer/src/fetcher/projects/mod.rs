@@ -262,7 +262,9 @@ impl LentCheckout {
             let placement =
                 placement::prepare(origin_of(manifest).as_ref(), task, paths, &mut self.place);
             if self.has_results {
-                let _only_tidier = fs::create_dir(opened.join(TEMPORARY_DIRECTORY));
+                if placement.is_none() {
+                    let _only_tidier = fs::create_dir(opened.join(TEMPORARY_DIRECTORY));
+                }
                 self.place.begin(&sandbox, root);
             } else {
                 File::create_new(opened.join(PLACE_FILE))?.write_all(&self.place.encode())?;

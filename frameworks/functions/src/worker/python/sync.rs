@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use allotment_projects::digest::{CHUNK_LEN, Digest};
-use allotment_projects::internal::FileVersion;
+use allotment_projects::internal::{FileVersion, TIME_SHIFT_NS};
 use bytes::{Buf as _, Bytes};
 use nix::libc::{S_IFMT, S_IFREG};
 use prost::Message as _;
@@ -130,7 +130,10 @@ impl PythonProcess {
             let own = self.copy.as_ref().and_then(|it| it.version(&change.path));
             // The umask of the caller decides the permissions of a delivered file.
             let is_same = |own: &FileVersion| {
-                (own.mode ^ change.mode) & (S_IFMT | 0o100) == 0
+                let is_touched = own.mode & S_IFMT == S_IFREG
+                    && change.modified_ns > own.modified_ns.saturating_add(TIME_SHIFT_NS);
+                !is_touched
+                    && (own.mode ^ change.mode) & (S_IFMT | 0o100) == 0
                     && own.contents.as_ref() == Some(&change.contents)
             };
             enclosed(path).is_some_and(|it| it == path) && !own.is_some_and(is_same)
