@@ -65,7 +65,7 @@ impl WorkloadFlags {
         if let Some(request) = &mut request {
             request.has_own_files = image.is_some();
             if image.is_none() {
-                project::note_if_unnamed(request);
+                project::note_if_unnamed(request, words);
             }
         }
         Ok(request)

@@ -122,13 +122,13 @@ pub(crate) fn choose(request: &ProjectRequest) -> anyhow::Result<ProjectChoice> 
 }
 
 /// Tells the user if a command is about to run without the directory that it may need.
-pub(crate) fn note_if_unnamed(request: &ProjectRequest) {
+pub(crate) fn note_if_unnamed(request: &ProjectRequest, words: &[impl AsRef<[u8]>]) {
+    let has_marker = |name: &&str| request.current.join(name).exists();
     if request.directory.is_none()
         && request.named.paths.is_empty()
         && request.named.outside.is_none()
-        && PROJECT_MARKERS
-            .iter()
-            .any(|it| request.current.join(it).exists())
+        && (words.iter().any(|it| matches!(it.as_ref(), b"." | b"./"))
+            || PROJECT_MARKERS.iter().any(has_marker))
     {
         output::note(
             "this directory is not sent, because the command names none of its files; pass `--project .` or --no-project",
@@ -258,6 +258,18 @@ fn summary(snapshot: &Snapshot, sent_len: u64) -> String {
     );
     if let Some(name) = repository(&snapshot.omitted) {
         line += &format!(", without {name}");
+    }
+    // Tools look for their settings up to the top of the repository.
+    if let Some(top) = (snapshot
+        .root
+        .ancestors()
+        .find(|it| it.join(".git").exists()))
+    .filter(|it| *it != snapshot.root)
+    {
+        line += &format!(
+            ", without the rest of the repository {}, which --project would send",
+            top.display()
+        );
     }
     let omitted = group_omitted(&snapshot.omitted);
     for (n, (cause, name)) in omitted.iter().take(OMITTED_MAX).enumerate() {

@@ -54,7 +54,12 @@ class Generated(unittest.TestCase):
 
 class ManyGenerated(unittest.TestCase):
     def test_many_seeds(self):
-        self.assertFalse(generate.main(ALLOT, 4, 30))
+        self.assertFalse(generate.main(ALLOT, 4, 15))
+
+
+class MoreGenerated(unittest.TestCase):
+    def test_more_seeds(self):
+        self.assertFalse(generate.main(ALLOT, 19, 15))
 
 
 class Cluster(unittest.TestCase):
@@ -161,6 +166,7 @@ class Commands(Cluster):
         self.assertIn("the command wrote made, but nothing comes back", self.sh("allot run -- touch made")[1])
         self.assertIn(f"{self.top}/go.sh was not sent", self.sh("! allot run -- sh $PWD/go.sh")[1])
         self.assertEqual(self.sh("allot run -- true; allot run --no-project -- touch made")[1], "")
+        self.assertIn("this directory is not sent", self.sh("allot run -- ls .")[1])
         _, said = self.sh("touch Makefile; allot run -- ls; allot job run --wait -- ls; allot map ls ::: .; allot run --no-project -- ls")
         self.assertEqual(said.count("this directory is not sent"), 3, said)
 
@@ -203,6 +209,15 @@ class Commands(Cluster):
             self.assertNotIn("outlived", said)
             self.assertIn("processes that outlived the command were killed", self.sh(command.format("long.sh"))[1])
 
+    def test_a_file_that_an_interrupted_run_has_moved_out_is_kept(self):
+        self.write("log", "mine\n")
+        self.write("go.sh", "if [ -s log ]; then mv log ..; touch log; echo ready; exec sleep 600; fi")
+        printed, said = self.sh("""id=$(submit -- sh go.sh); soon "allot logs $id | grep ready"
+            (allot job hold $id; soon "! allot task list | grep -F $id.0"; allot job release $id; allot job wait $id) >&2
+            cat log .allot-replaced/*/log*""")
+        self.assertEqual(printed, "mine\n")
+        self.assertIn(f"{self.home}/log does not come back", said)
+
     def test_a_fetched_file_goes_if_an_interrupted_run_has_deleted_it(self):
         self.write("go.sh", """if [ ! -e second ]; then trap 'rm brief; touch second; exit 1' TERM
             touch brief; echo ready; sleep 600 & wait; fi""")
@@ -217,15 +232,15 @@ class Commands(Cluster):
         printed, _ = self.sh("allot map sh go.sh ::: a; allot map sh go.sh ::: b; cat out* | sort | xargs; test ! -e .allot-replaced")
         self.assertEqual(printed, "a b mine\n")
 
-    def test_a_replaced_file_is_kept_privately_and_named_if_it_may_be_missed(self):
+    def test_a_replaced_file_is_kept_privately_only_if_a_copy_of_it_may_be_missing(self):
         self.write("log", "mine\n")
         self.write("data", "old\n")
-        _, said = self.sh("allot run -- sh -c 'echo new > data; touch .backup.part'; rm .backup.part")
+        _, said = self.sh("allot run -- sh -c 'echo new > data; touch .backup.part'; rm .backup.part; test ! -e .allot-replaced")
         self.assertNotIn("note", said)
         _, said = self.sh("allot run -- sh -c 'mv log ..; touch log'")
         self.assertIn("log is replaced or deleted; its earlier version stays in .allot-replaced/", said)
-        printed, _ = self.sh("cat .allot-replaced/*/{data,log}; stat -c %a .allot-replaced/* | uniq")
-        self.assertEqual(printed, "old\nmine\n700\n")
+        printed, _ = self.sh("cat .allot-replaced/*/log.~*~; stat -c %a .allot-replaced/* | uniq")
+        self.assertEqual(printed, "mine\n700\n")
 
     def test_a_command_can_delete_earlier_results_but_no_file_of_the_user(self):
         self.write("make.sh", "mkdir -p d/e kept; touch a edited d/e/b kept/c")
@@ -286,11 +301,11 @@ class Commands(Cluster):
             self.assertEqual(said.count("several commands wrote the same"), 1, said)
 
     def test_directories_keep_their_times_and_a_private_one_stays_private(self):
-        self.write("go.sh", "stat -c %Y runs/* | xargs; touch runs/a/new; mkdir -m 700 own")
+        self.write("go.sh", "stat -c %Y runs/* | xargs; touch runs/a/new; mkdir -m 700 own; touch own/f; touch -d @3000 own")
         for command in ["allot run -- sh go.sh", "allot map -j1 sh go.sh ::: 1 2"]:
             printed, _ = self.sh(f"""mkdir -p runs/a runs/b; touch runs/b/old; touch -d @2000 runs/a; touch -d @1000 runs/b
-                {command} | uniq; stat -c %a own; rm -r own runs""")
-            self.assertEqual(printed, "2000 1000\n700\n", command)
+                {command} | uniq; stat -c "%a %Y" own; rm -r own runs""")
+            self.assertEqual(printed, "2000 1000\n700 3000\n", command)
 
     def test_a_large_ignored_result_is_named_with_its_limit_and_its_directory(self):
         self.write(".gitignore", "ck/\n")
@@ -329,6 +344,22 @@ class Commands(Cluster):
         self.write("go.sh", "echo $1 > out")
         printed, _ = self.sh("allot run -- sh go.sh 1; id=$(submit -- sh go.sh 2); allot run -- sh go.sh 1; allot job wait $id >&2; cat out out.~*")
         self.assertEqual(printed, "1\n2\n")
+
+    def test_a_file_that_the_user_has_made_private_meanwhile_stays_private(self):
+        printed, _ = self.sh("echo 1 > f; id=$(submit -- sed -i s/1/2/ f); chmod 600 f; allot job wait $id >&2; cat f; stat -c %a f")
+        self.assertEqual(printed, "2\n600\n")
+
+    def test_a_file_with_the_header_of_duckdb_travels_with_its_journal(self):
+        self.write(".gitignore", "*.wal\n")
+        printed, said = self.sh("""echo checksumDUCK.... > x.duckdb; echo row > x.duckdb.wal
+            allot run -- sh -c 'cat x.duckdb.wal; rm x.duckdb.wal; echo row >> x.duckdb'; cat x.duckdb""")
+        self.assertEqual(printed, "row\nchecksumDUCK....\n")
+        self.assertIn("x.duckdb stays, because your journal beside it", said)
+
+    def test_a_subdirectory_says_that_it_lacks_its_repository(self):
+        self.write("tests/go.sh", "true")
+        _, said = self.sh("git init -q; allot run -- sh tests/go.sh; cd tests; allot run -- sh go.sh")
+        self.assertEqual(said.count(f"without the rest of the repository {self.top},"), 1, said)
 
     def test_an_absolute_link_into_the_project_is_replaced(self):
         self.write("go.sh", "touch $1.pt; ln -sfn $PWD/$1.pt latest")
@@ -476,9 +507,8 @@ class Executor(Cluster):
                 pool.submit(work).result()
                 print("end", file=log)
             print(*own.execute("select count(*) from t").fetchone(), *Path("log").read_text().split())
-            print(*(it.read_text() for it in Path().glob(".allot-replaced/*/log")), end="")
             """)
-        self.assertEqual(printed, "1 reset end\na long start\n")
+        self.assertEqual(printed, "1 reset end\n")
 
     def test_the_user_hears_of_a_file_that_a_worker_may_not_have_flushed(self):
         _, said = self.python("""

@@ -143,11 +143,13 @@ impl ResultHeader {
     }
 
     /// Deletions come first, each directory after its entries, so a database follows that of its
-    /// journal. Then each directory precedes its entries.
+    /// journal. What is skipped comes next, because it decides whether replaced files are kept. Then
+    /// each directory precedes its entries.
     pub(crate) fn delivery_order(&self, other: &Self) -> Ordering {
+        let rank = |it: &Self| (it.mode != 0, it.skipped.is_none());
         match (self.mode, other.mode) {
             (0, 0) => other.path.cmp(&self.path),
-            (a, b) => (a != 0, &self.path).cmp(&(b != 0, &other.path)),
+            _ => (rank(self), &self.path).cmp(&(rank(other), &other.path)),
         }
     }
 

@@ -11,6 +11,9 @@ use crate::returned::ReturnedPaths;
 use crate::task::RESULTS_FILE;
 use crate::tracked::{WHOLE, open_result};
 
+const UNFINISHED_REMARK: &str =
+    "these are the files as the task has them now; one that it is still writing is incomplete";
+
 /// As [`Checkout::write_results`], with `remarks` for the user.
 ///
 /// # Errors
@@ -41,7 +44,11 @@ pub fn stream_results(
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let returned = ReturnedPaths::read(sandbox);
-    let changes = checkout.changes(root, Vec::new(), &returned)?;
+    let mut changes = checkout.changes(root, Vec::new(), &returned)?;
+    // It is not known yet whether everything comes back. The remark keeps what these files replace.
+    if changes.iter().any(|it| it.mode != 0 && it.base.is_some()) {
+        changes.insert(0, ResultHeader::remark(UNFINISHED_REMARK.to_owned()));
+    }
     returned.add(sandbox, &changes);
     write_archive(root, changes, out)
 }

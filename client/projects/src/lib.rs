@@ -16,7 +16,7 @@
 //!   [`delivery`], and with `notes`. `replaced` keeps the versions that it removes.
 //!
 //! `files` has the shared system calls, `open_files` those that look into a process, and `journals`
-//! the rule for SQLite.
+//! the rule for databases.
 
 mod archive;
 pub mod cache;

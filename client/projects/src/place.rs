@@ -233,6 +233,9 @@ impl ProjectPlace {
                 enumerate(&written)
             ));
         }
+        // An interrupted run may have had the same ones.
+        let mut told = BTreeSet::new();
+        remarks.retain(|it| told.insert(it.clone()));
         remarks
     }
 }

@@ -5,13 +5,16 @@ use std::io::{self, Read};
 
 use crate::archive::{self, EntryData, ResultHeader};
 use crate::checkout::Checkout;
+use crate::files::as_path;
+use crate::notes::ResultNote;
 use crate::returned::ReturnedPaths;
 use crate::tracked::FileVersion;
 
 /// The interrupted run's archive of results, in the next run's sandbox.
 pub const RESUMED_FILE: &str = ".allot.resumed";
 
-/// Applies an archive to an updated checkout. Its changes count as those of the next task.
+/// Applies an archive to an updated checkout. Its changes count as those of the next task, and so
+/// do the remarks that are returned.
 ///
 /// # Errors
 /// The archive is damaged, or the directory cannot be changed.
@@ -20,7 +23,7 @@ pub fn resume(
     root: &File,
     sandbox: &File,
     archive: &mut dyn Read,
-) -> io::Result<()> {
+) -> io::Result<Vec<String>> {
     let (manifest, mut changes) = (checkout.manifest().clone(), Vec::new());
     if archive::read_start(archive)? {
         while let Some(change) = ResultHeader::read(archive)? {
@@ -40,5 +43,12 @@ pub fn resume(
     }
     ReturnedPaths::read(sandbox).add(sandbox, &changes);
     checkout.tree().expect_manifest(&manifest);
-    Ok(())
+    let skipped = changes
+        .into_iter()
+        .filter_map(|it| Some((it.path, it.skipped?)));
+    let remarks = skipped.map(|(path, text)| match path == archive::REMARK_NAME {
+        true => text,
+        false => ResultNote::Skipped(as_path(&path).to_owned(), text).to_string(),
+    });
+    Ok(remarks.collect())
 }

@@ -3,19 +3,22 @@
 //! Listing it is far cheaper than copying it, and also shows what the next command lacks. A command
 //! controls the directory's contents, so no access follows a link.
 
+mod listing;
+mod writing;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read, Seek as _, Write as _};
-use std::mem::MaybeUninit;
-use std::time::{Duration, UNIX_EPOCH};
 
-use rustix::fs::{AtFlags, FileType, OFlags, RawDir, fchmod, mkdirat, symlinkat, unlinkat};
+use rustix::fs::{AtFlags, FileType, OFlags, fchmod, unlinkat};
 
+use self::listing::{FoundEntry, describe, has_contents, walk};
+use self::writing::{create, reset_mode, set_past_time};
 use crate::archive::ResultHeader;
 use crate::digest::read_chunks;
 use crate::files::{self, FileStamp, ancestors, permissions};
 use crate::manifest::{Manifest, ManifestEntry, PLACEHOLDER};
-use crate::omission::{self, OmissionCause};
+use crate::omission::OmissionCause;
 use crate::selection::is_denied_or_gone;
 
 const DIRECTORY_MODE: u32 = 0o755;
@@ -78,70 +81,6 @@ pub struct TrackedTree {
     /// What does not come back, and has been reported.
     skipped: BTreeSet<Vec<u8>>,
     n_listings: u64,
-}
-
-/// An entry that a listing has found.
-struct FoundEntry<'a> {
-    parent: &'a File,
-    name: &'a [u8],
-    path: &'a [u8],
-    stamp: FileStamp,
-}
-
-impl FoundEntry<'_> {
-    fn is_directory_with_other_mode(&self) -> bool {
-        self.stamp.kind().is_dir() && self.stamp.mode & 0o7777 != DIRECTORY_MODE
-    }
-
-    fn is_closed_directory(&self) -> bool {
-        self.stamp.kind().is_dir() && self.stamp.mode & 0o500 != 0o500
-    }
-}
-
-/// Visits everything at or below `scope`, parents first. `visit` returns whether to enter a directory.
-fn walk(
-    root: &File,
-    scope: &[u8],
-    visit: &mut dyn FnMut(&FoundEntry<'_>) -> io::Result<bool>,
-) -> io::Result<()> {
-    let mut enters = |parent: &File, name: &[u8], path: &[u8]| match FileStamp::at(parent, name)? {
-        Some(stamp) => {
-            let found = FoundEntry {
-                parent,
-                name,
-                path,
-                stamp,
-            };
-            visit(&found).map(|it| it && stamp.kind().is_dir())
-        }
-        None => Ok(false),
-    };
-    if scope != WHOLE {
-        let (parent, name) = files::split(scope);
-        match files::open_directory(root, parent) {
-            Err(error) if files::is_no_directory(&error) => return Ok(()),
-            parent => {
-                if !enters(&parent?, name, scope)? {
-                    return Ok(());
-                }
-            }
-        }
-    }
-    let (mut pending, mut buffer) = (vec![scope.to_owned()], [MaybeUninit::uninit(); 16 << 10]);
-    while let Some(directory) = pending.pop() {
-        let parent = &files::open_directory(root, &directory)?;
-        // A directory's access time shows whether the command has listed it.
-        let _of_another_user = rustix::fs::fcntl_setfl(parent, OFlags::NOATIME);
-        let mut entries = RawDir::new(parent, &mut buffer);
-        while let Some(entry) = entries.next().transpose()? {
-            let name = entry.file_name().to_bytes();
-            let path = files::join(&directory, name);
-            if !matches!(name, b"." | b"..") && enters(parent, name, &path)? {
-                pending.push(path);
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Adds a scope, unless another one has it.
@@ -559,102 +498,4 @@ pub fn open_result(root: &File, change: &mut ResultHeader) -> io::Result<Option<
         }
         opened => opened.map(Some),
     }
-}
-
-fn reset_mode(parent: &File, name: &[u8]) -> io::Result<()> {
-    let directory = files::open_entry(parent, name, OFlags::DIRECTORY)?;
-    Ok(fchmod(directory, permissions(DIRECTORY_MODE))?)
-}
-
-/// Sets a time before `now_ns`, so that even a write within the same clock tick changes it. Later
-/// times keep their order for `make`, even if the user's clock is hours ahead.
-fn set_past_time(file: &File, wanted_ns: i64, now_ns: &mut Option<i64>) -> io::Result<()> {
-    let now_ns = match now_ns {
-        Some(now_ns) => *now_ns,
-        none => *none.insert(FileStamp::of(file)?.changed_ns),
-    };
-    let limit = now_ns - TIME_SHIFT_NS;
-    let excess = (wanted_ns.saturating_sub(limit) >> 20).clamp(0, TIME_SHIFT_NS - 1);
-    let modified = (wanted_ns.min(limit) + excess).max(0);
-    file.set_modified(UNIX_EPOCH + Duration::from_nanos(modified.unsigned_abs()))
-}
-
-/// The files that are created together share `now_ns`.
-fn create(
-    parent: &File,
-    path: &[u8],
-    version: &FileVersion,
-    now_ns: &mut Option<i64>,
-    source: &mut DataSource<'_>,
-) -> io::Result<()> {
-    let name = files::split(path).1;
-    if version.kind().is_dir() {
-        mkdirat(parent, name, permissions(DIRECTORY_MODE))?;
-        return reset_mode(parent, name);
-    }
-    if version.kind().is_symlink() {
-        let target = version.contents.as_deref().unwrap_or_default();
-        symlinkat(target, parent, name)?;
-        return files::set_time_of_entry(parent, name, version.modified_ns);
-    }
-    let mut file = files::create_entry(parent, name, 0o600)?;
-    source(path, version, &mut file)?;
-    fchmod(&file, permissions(version.mode | 0o400))?;
-    set_past_time(&file, version.modified_ns, now_ns)
-}
-
-/// Whether a file still is this version. One that was written again with the same contents is a
-/// result, which another job of its array must not replace.
-fn is_unchanged(found: &FoundEntry<'_>, version: &FileVersion) -> bool {
-    (found.stamp.mode, found.stamp.len) == (version.mode | 0o400, version.len)
-        && found.stamp.modified_ns <= version.modified_ns.max(0)
-        && has_contents(found, version)
-}
-
-fn has_contents(found: &FoundEntry<'_>, version: &FileVersion) -> bool {
-    let digests = || {
-        let file = files::open_entry(found.parent, found.name, OFlags::RDONLY)?;
-        contents_of(file, version.len)
-    };
-    (version.contents.as_ref()).is_some_and(|it| digests().is_ok_and(|found| found == *it))
-}
-
-/// The change of an entry that may differ from its `base`.
-fn describe(
-    found: &FoundEntry<'_>,
-    base: Option<&FileVersion>,
-) -> io::Result<Option<ResultHeader>> {
-    let FoundEntry {
-        parent,
-        name,
-        path,
-        stamp,
-    } = *found;
-    let mut header = ResultHeader {
-        path: path.to_owned(),
-        mode: stamp.mode,
-        base: (base.filter(|it| !it.kind().is_dir())).and_then(|it| it.contents.clone()),
-        ..ResultHeader::default()
-    };
-    let cause = match stamp.kind() {
-        _ if name == b"__pycache__" => return Ok(None),
-        _ if omission::is_internal(name) => Some(OmissionCause::Internal),
-        _ if found.is_closed_directory() => Some(OmissionCause::Unreadable),
-        FileType::Symlink => {
-            header.target = files::read_link(parent, name)?;
-            None
-        }
-        FileType::RegularFile if base.is_some_and(|it| is_unchanged(found, it)) => return Ok(None),
-        FileType::RegularFile => {
-            (header.len, header.modified_ns) = (stamp.len, stamp.modified_ns);
-            None
-        }
-        FileType::Directory => match files::open_entry(parent, name, OFlags::RDONLY) {
-            Err(error) if is_denied_or_gone(&error) => Some(OmissionCause::Unreadable),
-            opened => opened.map(|_| omission::of_directory(parent, name))?,
-        },
-        _ => Some(OmissionCause::SpecialFile),
-    };
-    header.skipped = cause.map(|it| it.to_string());
-    Ok(Some(header))
 }

@@ -27,4 +27,5 @@ classes! {
     calls_see_what_a_local_process_would: "Executor",
     generated_programs_end_as_they_do_locally: "Generated",
     slow_many_generated_programs: "ManyGenerated",
+    slow_more_generated_programs: "MoreGenerated",
 }

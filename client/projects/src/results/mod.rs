@@ -43,6 +43,9 @@ pub struct ResultDirectory {
     pub shares_results: bool,
     /// Whether the earlier results that a command has deleted go too.
     pub follows_deletions: bool,
+    /// Whether a command may have written something that does not come back. That may be a copy of
+    /// a file which it then replaces.
+    pub is_incomplete: bool,
     /// The process whose open files keep their inodes, such as an executor's caller.
     pub caller: Option<u32>,
     /// The links that the commands got as directories. No other link is followed.
@@ -62,10 +65,8 @@ pub struct ResultDelivery<'a> {
     changed: BTreeSet<Vec<u8>>,
     /// The journals that have arrived (true), or that stay although the command has deleted them.
     journals: BTreeMap<Vec<u8>, bool>,
-    /// The versions that the command got and has replaced, with their sizes.
-    seen: Vec<(Vec<u8>, u64)>,
-    /// Whether something that the command has written may not come back.
-    is_incomplete: bool,
+    /// The new directories, which get the times that they had for the command after their entries.
+    directory_times: Vec<(Vec<u8>, i64)>,
     report: ResultReport,
 }
 
@@ -84,6 +85,7 @@ impl ResultDirectory {
             is_durable: true,
             shares_results: false,
             follows_deletions: true,
+            is_incomplete: false,
             caller: None,
             followed: BTreeSet::new(),
         })
@@ -101,8 +103,7 @@ impl ResultDirectory {
             draft: format!("{TEMPORARY_PREFIX}{label}-{submitted_ns}.part").into_bytes(),
             changed: BTreeSet::new(),
             journals: BTreeMap::new(),
-            seen: Vec::new(),
-            is_incomplete: false,
+            directory_times: Vec::new(),
             report: ResultReport::default(),
         }
     }
@@ -140,6 +141,14 @@ fn lock(path: &[u8]) -> MutexGuard<'static, ()> {
     lock.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Programs look for their newest file. The agent's clock may be ahead, so no time is moved forward.
+fn set_time(file: &File, modified_ns: i64) -> io::Result<()> {
+    match (1..FileStamp::of(file)?.modified_ns).contains(&modified_ns) {
+        true => file.set_modified(UNIX_EPOCH + Duration::from_nanos(modified_ns.unsigned_abs())),
+        false => Ok(()),
+    }
+}
+
 /// Renames, and fails with `EEXIST` if `must_be_new` and the name is taken. NFS cannot check that.
 fn rename(from: (&File, &[u8]), to: (&File, &[u8]), must_be_new: bool) -> Result<(), Errno> {
     let rename = |flags| renameat_with(from.0, from.1, to.0, to.1, flags);
@@ -158,8 +167,12 @@ impl ResultDelivery<'_> {
         self.try_add(header, data).map_err(at(&header.path))
     }
 
-    pub fn finish(mut self) -> ResultReport {
-        self.note_seen();
+    pub fn finish(self) -> ResultReport {
+        for (path, modified_ns) in &self.directory_times {
+            let _of_another_user = self
+                .open_existing(path)
+                .and_then(|it| set_time(&it, *modified_ns));
+        }
         for path in self.changed.iter().filter(|_| self.directory.is_durable) {
             // Not every network file system can sync a directory, and the files are synced.
             let _ = self.open_existing(path).and_then(|it| it.sync_all());
@@ -178,7 +191,7 @@ impl ResultDelivery<'_> {
         if let Some(text) = &header.skipped
             && files::split(&header.path).1 == archive::REMARK_NAME
         {
-            self.is_incomplete = true;
+            self.directory.is_incomplete = true;
             self.report.note(ResultNote::Remark(text.clone()));
             return Ok(());
         }
@@ -191,7 +204,7 @@ impl ResultDelivery<'_> {
             _ => (header.mode != 0).then_some(OmissionCause::SpecialFile),
         };
         if let Some(cause) = (header.skipped.clone()).or_else(|| cause.map(|it| it.to_string())) {
-            self.is_incomplete = true;
+            self.directory.is_incomplete = true;
             self.report.note(ResultNote::Skipped(path, cause));
             return Ok(());
         }
@@ -209,9 +222,9 @@ impl ResultDelivery<'_> {
         let guarded = files::names(&header.path).enumerate().position(is_guarded);
         let guarded = guarded.filter(|_| header.base.is_none());
         if kind.is_dir() {
-            return self
-                .enter(&header.path, guarded, header.mode | 0o700)
-                .map(drop);
+            let (_, path) = self.enter(&header.path, guarded, header.mode | 0o700)?;
+            self.directory_times.push((path, header.modified_ns));
+            return Ok(());
         }
         let (parent, name) = files::split(&header.path);
         let (directory, directory_path) = self.enter(parent, guarded, 0o777)?;
@@ -347,18 +360,14 @@ impl ResultDelivery<'_> {
     /// Gives a file that has all its data the attributes of a result.
     fn complete(&self, file: &File, header: &ResultHeader, contents: &[u8]) -> io::Result<()> {
         result_mark::write(file, self.origin, contents);
-        let stamp = FileStamp::of(file)?;
         if header.base.is_some() {
             // The umask is for new files. A file system without permissions rejects this.
             let _ = rustix::fs::fchmod(file, files::permissions(header.mode | 0o400));
         } else if header.mode & 0o200 == 0 {
-            let _ = rustix::fs::fchmod(file, files::permissions(stamp.mode & !0o200));
+            let _ =
+                rustix::fs::fchmod(file, files::permissions(FileStamp::of(file)?.mode & !0o200));
         }
-        // Programs look for their newest file. The agent's clock may be ahead.
-        if (1..stamp.modified_ns).contains(&header.modified_ns) {
-            let time = UNIX_EPOCH + Duration::from_nanos(header.modified_ns.unsigned_abs());
-            let _of_another_user = file.set_modified(time);
-        }
+        let _of_another_user = set_time(file, header.modified_ns);
         match self.directory.is_durable {
             true => file.sync_all(),
             false => Ok(()),

@@ -28,15 +28,24 @@ pub(super) struct ExistingFile {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Placement {
     Replace,
-    /// It takes the name of the version that its command got, which is kept for a while. The command
-    /// may have moved that to a place that does not come back.
-    KeepSeen,
+    /// It takes the name of the version that its command got, and changes the contents.
+    ReplaceSeen,
     /// It takes the name of an earlier result, which is kept for a while.
     KeepEarlier,
     AlreadyThere,
     /// Another command has made the same change. If both have appended or counted, one is missing.
     MadeTwice,
     NextName,
+}
+
+/// The state of a name that a result is about to take.
+enum Vacancy {
+    Free,
+    Replaceable,
+    /// Its file has become the result.
+    Written,
+    /// Its file cannot be kept elsewhere.
+    Blocked,
 }
 
 /// A result that looks for a name.
@@ -120,7 +129,7 @@ impl ExistingFile {
         let is_change = has_data && result.is_own_name && base != Some(result.contents);
         match (is_earlier, is_equal) {
             _ if is_seen && is_equal => Placement::Replace,
-            _ if is_seen => Placement::KeepSeen,
+            _ if is_seen => Placement::ReplaceSeen,
             // The new mark keeps the other jobs of its array from taking the name.
             (true, true) => Placement::Replace,
             (true, false) => Placement::KeepEarlier,
@@ -141,29 +150,26 @@ impl ResultDelivery<'_> {
         header: &ResultHeader,
         contents: &[u8],
     ) -> io::Result<Vec<u8>> {
-        let origin = self.origin;
         // The command has seen nothing in a directory that stands in for its own.
         let is_wanted = directory_path == files::split(&header.path).0;
-        for (n, name) in origin.versions_of(name).enumerate().skip(first) {
+        for (n, name) in self.origin.versions_of(name).enumerate().skip(first) {
             // The second attempt sees what another job has just delivered, which may be the same.
             for _ in 0..2 {
                 let stamp = FileStamp::at(directory, &name)?;
-                let mut is_own = false;
-                let placement = stamp.map_or(Placement::Replace, |stamp| {
-                    let mut existing = ExistingFile::read(directory, &name, stamp);
-                    is_own = existing.is_of_command(origin);
+                let mut existing = stamp.map(|it| ExistingFile::read(directory, &name, it));
+                let placement = existing.as_mut().map_or(Placement::Replace, |existing| {
                     let is_own_name = is_wanted && n == 0;
                     let base = (header.base.as_deref())
-                        .filter(|_| is_own_name && (!is_outside || existing.origin.is_some()));
+                        .filter(|_| is_own_name && (!is_outside || !existing.is_users()));
                     // A snapshot has the relative form of an absolute link.
-                    if stamp.kind().is_symlink()
+                    if existing.stamp.kind().is_symlink()
                         && (existing.contents.as_ref()).is_some_and(|it| it.starts_with(b"/"))
                         && base.is_some_and(|it| files::is_same(directory, it, &name))
                     {
                         existing.contents = base.map(<[u8]>::to_vec);
                     }
                     existing.placement(ArrivingResult {
-                        origin,
+                        origin: self.origin,
                         base,
                         contents,
                         is_own_name,
@@ -179,42 +185,23 @@ impl ResultDelivery<'_> {
                         return Ok(name);
                     }
                     Placement::NextName => break,
-                    Placement::Replace | Placement::KeepSeen | Placement::KeepEarlier => {}
+                    Placement::Replace | Placement::ReplaceSeen | Placement::KeepEarlier => {}
                 }
                 let renaming = lock(&header.path);
                 if FileStamp::at(directory, &name)? != stamp {
                     continue;
                 }
-                let keeps_earlier = placement == Placement::KeepEarlier;
-                if stamp.is_some() {
-                    self.remove_journals(directory, directory_path, &name);
-                }
-                if stamp.is_some()
-                    && !keeps_earlier
-                    && let Some(file) = files::extend(directory, &name, &self.draft)?
-                {
-                    return self.complete(&file, header, contents).map(|()| name);
-                }
-                if let Some(stamp) = stamp.filter(|_| placement == Placement::KeepSeen) {
-                    let is_open = |caller| written_inodes(caller).contains(&stamp.inode);
-                    if FileType::from_raw_mode(header.mode).is_file()
-                        && self.directory.caller.is_some_and(is_open)
-                        && stamp.mode & 0o200 != 0
-                    {
-                        let file = self.overwrite_seen(directory, directory_path, &name)?;
-                        return self.complete(&file, header, contents).map(|()| name);
-                    }
-                    let _as_locally = self.keep_seen(directory, directory_path, &name, stamp.len);
-                }
-                // That fails behind a link or a mount, where both versions then stay side by side.
-                if keeps_earlier && self.keep(directory, directory_path, &name).is_err() {
-                    break;
-                }
-                if keeps_earlier && !is_own && header.base.is_none() {
-                    self.report.note_unseen(files::as_path(&header.path));
-                }
+                let at = (directory, directory_path, &name[..]);
+                let vacancy = existing.map_or(Ok(Vacancy::Free), |existing| {
+                    self.make_way(at, (&existing, placement), header, contents)
+                })?;
                 // The lock covers neither other processes nor new directories.
-                let must_be_new = stamp.is_none() || keeps_earlier;
+                let must_be_new = match vacancy {
+                    Vacancy::Written => return Ok(name),
+                    Vacancy::Blocked => break,
+                    Vacancy::Free => true,
+                    Vacancy::Replaceable => false,
+                };
                 match rename((directory, &self.draft), (directory, &name), must_be_new) {
                     Err(Errno::EXIST | Errno::ISDIR) => continue,
                     renamed => renamed?,
@@ -222,11 +209,58 @@ impl ResultDelivery<'_> {
                 drop(renaming);
                 if FileType::from_raw_mode(header.mode).is_symlink() {
                     let _marking = lock(directory_path);
-                    result_mark::write_on_link(directory, &name, origin, contents);
+                    result_mark::write_on_link(directory, &name, self.origin, contents);
                 }
                 return Ok(name);
             }
         }
         Err(Errno::EXIST.into())
+    }
+
+    /// Keeps the version that gives up its name, or writes the result into it.
+    fn make_way(
+        &mut self,
+        (directory, directory_path, name): (&File, &[u8], &[u8]),
+        (existing, placement): (&ExistingFile, Placement),
+        header: &ResultHeader,
+        contents: &[u8],
+    ) -> io::Result<Vacancy> {
+        self.remove_journals(directory, directory_path, name);
+        if placement == Placement::KeepEarlier {
+            // That fails behind a link or a mount, where both versions then stay side by side.
+            if self.keep(directory, directory_path, name).is_err() {
+                return Ok(Vacancy::Blocked);
+            }
+            if !existing.is_of_command(self.origin) && header.base.is_none() {
+                self.report.note_unseen(files::as_path(&header.path));
+            }
+            return Ok(Vacancy::Free);
+        }
+        let (stamp, mut header) = (existing.stamp, header.clone());
+        let are_files = stamp.kind().is_file() && FileType::from_raw_mode(header.mode).is_file();
+        // The user may have made it private or executable since the submission.
+        if are_files
+            && existing.is_users()
+            && !self.directory.shares_results
+            && (1..stamp.changed_ns).contains(&self.origin.submitted_ns.cast_signed())
+        {
+            header.mode = header.mode & (stamp.mode | !0o077) | stamp.mode & 0o111;
+            let draft = files::open_entry(directory, &self.draft, OFlags::RDONLY)?;
+            let _has_no_modes = rustix::fs::fchmod(draft, files::permissions(header.mode));
+        }
+        let is_open = |caller| written_inodes(caller).contains(&stamp.inode);
+        let is_writable = are_files && stamp.mode & 0o200 != 0;
+        let file = match files::extend(directory, name, &self.draft)? {
+            Some(file) => file,
+            None if placement != Placement::ReplaceSeen => return Ok(Vacancy::Replaceable),
+            None if is_writable && self.directory.caller.is_some_and(is_open) => {
+                self.overwrite_seen(directory, directory_path, name)?
+            }
+            None => {
+                let _as_locally = self.keep_seen(directory, directory_path, name);
+                return Ok(Vacancy::Replaceable);
+            }
+        };
+        (self.complete(&file, &header, contents)).map(|()| Vacancy::Written)
     }
 }

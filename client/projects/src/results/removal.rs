@@ -4,6 +4,7 @@
 
 use std::fs::File;
 use std::io::{self, Seek as _};
+use std::ops::Range;
 
 use rustix::fs::{AtFlags, OFlags};
 use rustix::io::Errno;
@@ -15,10 +16,9 @@ use crate::files::{self, FileStamp, as_path};
 use crate::notes::ResultNote;
 use crate::{journals, replaced, result_mark};
 
-/// An executor's calls may replace a file without end.
-const SEEN_VERSIONS_MAX: usize = 10;
-/// A program usually replaces its files, so they get a note only if they take this much room.
-const QUIET_LEN_MAX: u64 = 16 << 20;
+/// Which versions of its name a replaced file may get. An executor's calls may replace one without
+/// end. The first is the name itself, under which tools such as Sphinx would take it for a source.
+const SEEN_VERSIONS: Range<usize> = 1..11;
 
 impl ResultDelivery<'_> {
     /// Follows the deletion of an earlier result, or of a directory that had only such results.
@@ -78,10 +78,12 @@ impl ResultDelivery<'_> {
                     && ExistingFile::read(directory, name, it).is_users()
             })
         };
+        let is_taken = FileStamp::at(directory, files::split(path).1).is_ok_and(|it| it.is_some());
         let is_stale = |journal: &Vec<u8>| match self.journals.get(journal) {
             Some(has_arrived) => !has_arrived,
             None => {
-                !self.directory.shares_results
+                is_taken
+                    && !self.directory.shares_results
                     && is_unseen(files::split(journal).1)
                     && journals::is_database(directory, files::split(path).1)
             }
@@ -103,17 +105,22 @@ impl ResultDelivery<'_> {
         }
     }
 
-    /// Opens the place for a file of this directory, and finds a free name among the first `n_max`.
+    /// Opens the place for a file of this directory, and finds a free name among these `versions`.
     fn find_room(
         &mut self,
         directory_path: &[u8],
         name: &[u8],
-        n_max: usize,
+        versions: Range<usize>,
     ) -> io::Result<(File, Vec<u8>)> {
         let top = replaced::create(&self.directory.root, self.origin.submitted_ns)?;
         let (kept, kept_path) = self.enter(&files::join(&top, directory_path), None, 0o777)?;
         let is_free = |it: &Vec<u8>| FileStamp::at(&kept, it).is_ok_and(|it| it.is_none());
-        let free = self.origin.versions_of(name).take(n_max).find(is_free);
+        let free = (self
+            .origin
+            .versions_of(name)
+            .take(versions.end)
+            .skip(versions.start))
+        .find(is_free);
         self.changed.insert(kept_path);
         Ok((kept, free.ok_or(Errno::EXIST)?))
     }
@@ -125,28 +132,30 @@ impl ResultDelivery<'_> {
         directory_path: &[u8],
         name: &[u8],
     ) -> io::Result<()> {
-        let (kept, free) = self.find_room(directory_path, name, usize::MAX)?;
+        let (kept, free) = self.find_room(directory_path, name, 0..usize::MAX)?;
         rename((directory, name), (&kept, &free), true)?;
         self.note_replaced(&files::join(directory_path, name));
         Ok(())
     }
 
-    /// Keeps the version that the command got. With a hard link, a reader never misses its name.
+    /// Keeps the version that the command got, if a copy of it may be missing. With a hard link, a
+    /// reader never misses its name.
     pub(super) fn keep_seen(
         &mut self,
         directory: &File,
         directory_path: &[u8],
         name: &[u8],
-        len: u64,
     ) -> io::Result<()> {
-        let (kept, free) = self.find_room(directory_path, name, SEEN_VERSIONS_MAX)?;
-        rustix::fs::linkat(directory, name, &kept, &*free, AtFlags::empty())
-            .or_else(|_| rename((directory, name), (&kept, &free), true))?;
-        self.seen.push((files::join(directory_path, name), len));
+        if self.directory.is_incomplete {
+            let (kept, free) = self.find_room(directory_path, name, SEEN_VERSIONS)?;
+            rustix::fs::linkat(directory, name, &kept, &*free, AtFlags::empty())
+                .or_else(|_| rename((directory, name), (&kept, &free), true))?;
+            self.note_replaced(&files::join(directory_path, name));
+        }
         Ok(())
     }
 
-    /// Writes the draft into the version that the command got, after it has kept a copy of that.
+    /// Writes the draft into the version that the command got, which is kept as by [`Self::keep_seen`].
     pub(super) fn overwrite_seen(
         &mut self,
         directory: &File,
@@ -154,22 +163,16 @@ impl ResultDelivery<'_> {
         name: &[u8],
     ) -> io::Result<File> {
         let mut file = files::open_entry(directory, name, OFlags::RDWR)?;
-        if let Ok((kept, free)) = self.find_room(directory_path, name, SEEN_VERSIONS_MAX) {
-            let len = io::copy(&mut file, &mut files::create_entry(&kept, &free, 0o600)?)?;
-            self.seen.push((files::join(directory_path, name), len));
+        if self.directory.is_incomplete
+            && let Ok((kept, free)) = self.find_room(directory_path, name, SEEN_VERSIONS)
+        {
+            io::copy(&mut file, &mut files::create_entry(&kept, &free, 0o600)?)?;
+            self.note_replaced(&files::join(directory_path, name));
             file.rewind()?;
         }
         let mut draft = files::open_entry(directory, &self.draft, OFlags::RDONLY)?;
         let len = io::copy(&mut draft, &mut file)?;
         file.set_len(len).map(|()| file)
-    }
-
-    /// Says where the versions are that the command got, if the user may look for them.
-    pub(super) fn note_seen(&mut self) {
-        let seen = std::mem::take(&mut self.seen);
-        if self.is_incomplete || seen.iter().map(|(_, len)| len).sum::<u64>() > QUIET_LEN_MAX {
-            seen.iter().for_each(|(path, _)| self.note_replaced(path));
-        }
     }
 
     fn note_replaced(&mut self, path: &[u8]) {

@@ -30,11 +30,9 @@ pub(crate) fn write(path: &Path, contents: impl AsRef<[u8]>) -> bool {
     fs::create_dir_all(path.parent().unwrap()).is_ok() && fs::write(path, contents).is_ok()
 }
 
-/// The type, the owner's permissions and the contents of everything below a directory, except the
-/// versions that are kept aside.
+/// The type, the owner's permissions and the contents of everything below a directory.
 pub(crate) fn tree(root: &Path) -> BTreeMap<PathBuf, (u32, String)> {
     let entries = walkdir::WalkDir::new(root).min_depth(1).into_iter();
-    let entries = entries.filter_entry(|it| it.file_name() != ".allot-replaced");
     BTreeMap::from_iter(entries.map(|entry| {
         let path = entry.unwrap().into_path();
         let link = path.read_link().map(|it| it.display().to_string());

@@ -169,7 +169,7 @@ impl Projects {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             archive => {
                 let (mut archive, directory) = (BufReader::new(archive?), File::open(sandbox)?);
-                as_user(lent.user.as_ref(), || {
+                lent.place.remarks = as_user(lent.user.as_ref(), || {
                     resume(&mut lent.checkout, &root, &directory, &mut archive)
                 })?;
                 fs::remove_file(sandbox.join(RESUMED_FILE))?;
@@ -257,7 +257,8 @@ impl LentCheckout {
             real: &path.canonicalize()?,
             opened: &opened,
         };
-        self.place = ProjectPlace::of(manifest);
+        let resumed = std::mem::replace(&mut self.place, ProjectPlace::of(manifest));
+        self.place.remarks = resumed.remarks;
         as_user(self.user.as_ref(), || {
             let placement =
                 placement::prepare(origin_of(manifest).as_ref(), task, paths, &mut self.place);

@@ -303,7 +303,7 @@ impl MapInputs {
         // The archive has the named files in any case, and says which ones it lacks.
         (request.has_own_files, request.named.outside) = (true, None);
         let (current, is_unnamed) = (request.current.clone(), request.named.paths.is_empty());
-        project::note_if_unnamed(&request);
+        project::note_if_unnamed(&request, &self.words);
         let sent = project::send(ctx, Some(request)).await?;
         if sent.is_none() && !is_unnamed {
             output::note(&format!(

@@ -11,6 +11,7 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+use allotment_projects::internal::ResultHeader;
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -299,14 +300,16 @@ impl PythonProcess {
 
     /// Returns whether there were any. While a call `is_running`, its open files stay.
     async fn send_files(&mut self, call: &CurrentCall, is_running: bool) -> io::Result<bool> {
-        if call.started >= self.next_remarks || self.calls.lock().queue.is_empty() {
-            self.next_remarks = call.started + REMARK_INTERVAL;
-            for remark in self.copy.iter_mut().flat_map(Workspace::take_remarks) {
-                record::put(&mut self.unsent, record::NOTE, remark.as_bytes());
-            }
-        }
         let files = (self.copy.as_mut()).map(|it| it.keep_changes(&self.group, is_running));
-        let files = files.transpose()?.unwrap_or_default();
+        let mut files = files.transpose()?.unwrap_or_default();
+        // A remark decides whether the caller keeps the versions that these files replace.
+        let replaces = files.iter().any(|(it, _)| it.base.is_some());
+        if replaces || call.started >= self.next_remarks || self.calls.lock().queue.is_empty() {
+            self.next_remarks = call.started + REMARK_INTERVAL;
+            let remarks = self.copy.iter_mut().flat_map(Workspace::take_remarks);
+            let remarks = remarks.map(|it| (Workspace::remark(it), ResultHeader::default()));
+            files.splice(..0, remarks);
+        }
         if let Some(copy) = self.copy.as_mut().filter(|_| !is_running)
             && self.calls.lock().queue.is_empty()
             && let Some(remark) = copy.take_open_remark(&self.group)

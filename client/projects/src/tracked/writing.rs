@@ -1,0 +1,56 @@
+//! Creates the entries of a tracked directory, with their modes and times.
+
+use std::fs::File;
+use std::io;
+use std::time::{Duration, UNIX_EPOCH};
+
+use rustix::fs::{OFlags, fchmod, mkdirat, symlinkat};
+
+use super::{DIRECTORY_MODE, DataSource, FileVersion, TIME_SHIFT_NS};
+use crate::files::{self, FileStamp, permissions};
+
+pub(super) fn reset_mode(parent: &File, name: &[u8]) -> io::Result<()> {
+    let directory = files::open_entry(parent, name, OFlags::DIRECTORY)?;
+    Ok(fchmod(directory, permissions(DIRECTORY_MODE))?)
+}
+
+/// Sets a time before `now_ns`, so that even a write within the same clock tick changes it. Later
+/// times keep their order for `make`, even if the user's clock is hours ahead.
+pub(super) fn set_past_time(
+    file: &File,
+    wanted_ns: i64,
+    now_ns: &mut Option<i64>,
+) -> io::Result<()> {
+    let now_ns = match now_ns {
+        Some(now_ns) => *now_ns,
+        none => *none.insert(FileStamp::of(file)?.changed_ns),
+    };
+    let limit = now_ns - TIME_SHIFT_NS;
+    let excess = (wanted_ns.saturating_sub(limit) >> 20).clamp(0, TIME_SHIFT_NS - 1);
+    let modified = (wanted_ns.min(limit) + excess).max(0);
+    file.set_modified(UNIX_EPOCH + Duration::from_nanos(modified.unsigned_abs()))
+}
+
+/// The files that are created together share `now_ns`.
+pub(super) fn create(
+    parent: &File,
+    path: &[u8],
+    version: &FileVersion,
+    now_ns: &mut Option<i64>,
+    source: &mut DataSource<'_>,
+) -> io::Result<()> {
+    let name = files::split(path).1;
+    if version.kind().is_dir() {
+        mkdirat(parent, name, permissions(DIRECTORY_MODE))?;
+        return reset_mode(parent, name);
+    }
+    if version.kind().is_symlink() {
+        let target = version.contents.as_deref().unwrap_or_default();
+        symlinkat(target, parent, name)?;
+        return files::set_time_of_entry(parent, name, version.modified_ns);
+    }
+    let mut file = files::create_entry(parent, name, 0o600)?;
+    source(path, version, &mut file)?;
+    fchmod(&file, permissions(version.mode | 0o400))?;
+    set_past_time(&file, version.modified_ns, now_ns)
+}
