@@ -251,6 +251,7 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
 
 /// The command of an array's first job, followed by the paths that its other jobs may name.
 fn naming_words(words: &[String], array: Option<&ArrayRequest>) -> Vec<String> {
+    const TEXT_LEN_MAX: usize = 255;
     let Some(array) = array else {
         return words.to_vec();
     };
@@ -260,10 +261,8 @@ fn naming_words(words: &[String], array: Option<&ArrayRequest>) -> Vec<String> {
         words.iter().map(|it| it.clone().into_bytes()),
     ));
     for text in texts.into_iter().flat_map(String::from_utf8) {
-        // The words of a line for the shell are among the texts too.
-        if with_index(&text, "0") != with_index(&text, "1")
-            && !text.contains(['|', '<', '>', ';', '&'])
-        {
+        // A script is among the texts too, and a copy of it for each job would take much memory.
+        if text.len() <= TEXT_LEN_MAX && with_index(&text, "0") != with_index(&text, "1") {
             let others = array.indices.iter().skip(1).take(ENTRIES_MAX);
             all.extend(others.map(|it| with_index(&text, &it.to_string())));
         }
