@@ -46,6 +46,11 @@ class Comparison:
         self.case, self.base, self.said = case, base, said
         self.words = {it.rstrip("/.") for it in re.split(r"[\s,;:`'\"()!]+", said)}
         self.faults = []
+        # What the user has excluded does not travel, even if it is a small result.
+        excluded = case.top / ".allotignore"
+        self.lacks_checkpoints = excluded.exists() and "*.pt" in excluded.read_text() and re.search(r"(ck/\S*|\*\.pt) \(ignored\)", said)
+        if self.lacks_checkpoints:
+            self.words.add("ck")
 
     def is_named(self, path):
         """Whether a message has the path or one of its directories, in any spelling."""
@@ -79,6 +84,8 @@ class Comparison:
     def compare_state(self, steps, local, remote, trees):
         """Small results travel with the next command, so a single program goes on as it does locally."""
         for n, (verb, _, path) in enumerate(steps):
+            if verb == "checkpoint" and self.lacks_checkpoints:
+                continue
             if verb in STATE and local and remote:
                 self.require(local["seen"][n] == remote["seen"][n], f"{verb} does not go on", f"{remote['seen'][n]} for {local['seen'][n]}")
             if verb in ("checkpoint", "reshape"):

@@ -356,6 +356,10 @@ class Commands(Cluster):
         self.assertEqual(printed, "row\nchecksumDUCK....\n")
         self.assertIn("x.duckdb stays, because your journal beside it", said)
 
+    def test_an_ignored_link_that_is_a_result_stays_a_link_if_it_is_named(self):
+        self.write(".gitignore", "latest\n")
+        self.assertEqual(self.sh("touch a; allot run -- ln -s a latest; allot run -- readlink latest")[0], "a\n")
+
     def test_a_subdirectory_says_that_it_lacks_its_repository(self):
         self.write("tests/go.sh", "true")
         _, said = self.sh("git init -q; allot run -- sh tests/go.sh; cd tests; allot run -- sh go.sh")

@@ -118,6 +118,9 @@ impl Selection {
         let path = root.to_owned();
         listed.map_err(|error| ProjectError::Read { path, error })?;
         selection.add_pending(&mut listing)?;
+        // A link that is named too would otherwise be sent as the file that it leads to.
+        let links = (listing.results).extract_if(.., |(_, it)| it.stamp.kind().is_symlink());
+        selection.add_results(links.collect());
         let mut selection = selection.with_named(named)?;
         selection.add_results(listing.results);
         selection.add_ignored_journals();
