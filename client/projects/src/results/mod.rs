@@ -45,7 +45,7 @@ pub struct ResultDirectory {
     pub follows_deletions: bool,
     /// Whether a command may have written something that does not come back. That may be a copy of
     /// a file which it then replaces.
-    pub is_incomplete: bool,
+    is_incomplete: bool,
     /// The process whose open files keep their inodes, such as an executor's caller.
     pub caller: Option<u32>,
     /// The links that the commands got as directories. No other link is followed.
