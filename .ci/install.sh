@@ -251,7 +251,7 @@ cached templates 'tosca-parser==2.15.0 aws-sam-translator==1.115.0'
 cached aws 'awscli==1.45.11 boto3==1.43.11 moto==5.2.1 flask==3.1.2 flask-cors==6.0.1'
 cached wheels 'awslambdaric==4.2.3 boto3==1.43.11 pillow==13.0.0 mangum==0.22.0 fastapi==0.170.1 flask==3.1.2 apig-wsgi==2.20.0'
 cached workflows 'snakemake==9.27.2 snakemake-executor-plugin-slurm==2.8.0 submitit==1.5.4 dask-jobqueue==0.9.0'
-cached python 'cloudpickle==3.1.3 cryptography==51.0.1 dask[dataframe,distributed]==2026.11.0 ipython==9.19.1
+cached python 'cloudpickle==3.1.3 cryptography==51.0.1 dask[dataframe,distributed]==2026.11.0 duckdb==2.0.1 ipython==9.19.1
     joblib==1.6.0 optuna==5.1.0 ray==2.61.0 scikit-learn==1.9.1 tqdm==4.70.2 uv==0.14.0'
 cached grpc 'grpcio==1.86.1 grpcio-tools==1.86.1 protobuf==7.37.1'
 cached rotel 0.0.1a15

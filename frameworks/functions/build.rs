@@ -33,7 +33,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Those have wrapper types, because prost would give an optional scalar a public getter.
     let generated = std::path::Path::new(&std::env::var("OUT_DIR")?).join("allot.functions.rs");
     let mut code = std::fs::read_to_string(&generated)?;
-    for field in ["base", "modified_ns", "skipped"] {
+    for field in ["base", "base_mode", "is_linked", "modified_ns", "skipped"] {
         code = code.replace(&format!("pub {field}:"), &format!("pub(crate) {field}:"));
     }
     Ok(std::fs::write(generated, code)?)

@@ -16,6 +16,8 @@ PATTERNS = ["*.csv", "data/", "data/*", "runs/", "*.pt", "raw/", "!a.csv", "/in.
 VERBS = ["read", "read", "list", "append", "write", "rename", "delete", "number"]
 # The state that only the programs change, by its verb. No message excuses a difference in it.
 STATE = {"checkpoint": "ck", "reshape": "shape", "insert": "r.db"}
+# These read or change what a file has besides its contents.
+ATTRIBUTE_VERBS = ["stat", "stat", "chmod", "chmod", "date", "link", "append", "write"]
 
 
 @dataclass
@@ -29,6 +31,8 @@ class Stage:
     interruption: str | None
     # The command line names this file too.
     named: str | None
+    # The user deletes this file while the command runs.
+    deleted: str | None = None
 
 
 class Case:
@@ -94,6 +98,20 @@ class Case:
         steps.append([rng.choice(["rotate", "truncate"]), "relative", rng.choice(FILES)])
         yield from [steps] * 3
 
+    def attribute_stages(self):
+        """The user and the programs set modes and times, and make hard links."""
+        rng = self.rng
+        for _ in range(2):
+            files = rng.sample(FILES, 3)
+            for path in files:
+                self.write(path)
+            paths = [*files, *sorted({str(Path(it).parent) for it in files} - {"."})]
+            self.sh(f"chmod {rng.choice(['go=', 'g+w', 'u+x'])} {' '.join(rng.sample(paths, 2))}; touch -d @{rng.randint(1, 999)} {files[0]}")
+            self.sh(f"ln -f {files[1]} twin{next(self.numbers)}.txt")
+            verbs = rng.sample(ATTRIBUTE_VERBS, 4)
+            steps = [[verb, "relative", rng.choice(paths if verb in ("stat", "chmod") else files)] for verb in verbs]
+            yield Stage([*steps, ["seal", "relative", "sealed.txt"]], [], [], None, None, rng.choice([None, *files]))
+
     def stages(self, interruptions):
         rng = self.rng
         for steps in self.programs():
@@ -102,3 +120,4 @@ class Case:
             # Every door draws the same numbers, so that a seed means the same case for all.
             kind, named = rng.choice([None] * 4 + ["hold", "remove", "fetch"]), rng.choice([None] * 3 + [steps[0][2]])
             yield Stage(steps, *edits, kind if kind in interruptions else None, named)
+        yield from self.attribute_stages()

@@ -11,6 +11,8 @@ import time
 
 SIZE = ["--cpus", "0.1", "--mem", "128"]
 TIMEOUT = 60
+# Like any other user, the client is bound by the permissions of files.
+AS_USER = ["setpriv", "--bounding-set=-dac_override,-fowner"]
 
 
 def wait_for(what, condition):
@@ -36,7 +38,7 @@ class Door:
         self.options = {"cwd": case.top, "env": {**environment, "HOME": str(case.home)}, "text": True}
 
     def spawn(self, words):
-        self.process = subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, **self.options)
+        self.process = subprocess.Popen([*AS_USER, *words], stdout=subprocess.PIPE, stderr=subprocess.PIPE, **self.options)
 
     def finish(self):
         printed, said = self.process.communicate(timeout=TIMEOUT)
@@ -80,7 +82,7 @@ class Job(Door):
     interruptions = ("hold", "remove", "fetch")
 
     def allot(self, *words):
-        ended = subprocess.run(["allot", *words], capture_output=True, timeout=TIMEOUT, check=False, **self.options)
+        ended = subprocess.run([*AS_USER, "allot", *words], capture_output=True, timeout=TIMEOUT, check=False, **self.options)
         self.said += ended.stderr
         return ended.stdout
 
@@ -117,7 +119,7 @@ class Executor(Door):
         if not self.process:
             self.messages = tempfile.TemporaryFile()  # noqa: SIM115
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": self.messages}
-            self.process = subprocess.Popen([sys.executable, "caller.py"], **pipes, **self.options)
+            self.process = subprocess.Popen([*AS_USER, sys.executable, "caller.py"], **pipes, **self.options)
         print(plan, file=self.process.stdin, flush=True)
 
     def finish(self):

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from cases import STATE, Case
 from doors import DOORS, Local, wait_for
+from program import attributes
 
 PYTHON_CLIENT = Path(__file__).parents[3] / "client/python/src"
 
@@ -32,6 +33,13 @@ def read_tree(base):
             elif path.is_file():
                 files[str(path.relative_to(base))] = path.read_text(errors="replace")
     return files
+
+
+def read_attributes(base, files):
+    """Those of these files and of their directories, and whether each file has further names."""
+    paths = {above for it in files for above in (Path(it), *Path(it).parents)}
+    present = (it for it in paths if (base / it).exists() and not (base / it).is_symlink())
+    return {it: (*attributes(base / it), (base / it).is_file() and (base / it).stat().st_nlink > 1) for it in present}
 
 
 def lines_of(tree):
@@ -93,6 +101,18 @@ class Comparison:
                 expected, found = ({name: text for name, text in it.items() if Path(name).is_relative_to(top)} for it in trees)
                 self.require(found == expected, f"{verb} ends differently", f"{found} for {expected}")
 
+    def name_hard_links(self, copy):
+        """A message about a file holds for all its names."""
+        files = [it for it in read_tree(copy) if not (copy / it).is_symlink() and (copy / it).stat().st_nlink > 1]
+        named = {(copy / it).stat().st_ino for it in files if self.is_named(self.base / it)}
+        self.words |= {str(self.base / it) for it in files if (copy / it).stat().st_ino in named}
+
+    def compare_attributes(self, copy, files):
+        expected, found = read_attributes(copy, files), read_attributes(self.base, files)
+        for path in expected.keys() & found.keys():
+            is_explained = expected[path] == found[path] or self.is_named(self.base / path)
+            self.require(is_explained, "attributes differ silently", f"{path}: {found[path]} for {expected[path]}")
+
     def find_results(self, report, after):
         """That a path was left out does not explain why its result is missing."""
         for line, path in report["left"].items():
@@ -132,7 +152,7 @@ class Experiment:
         """Return the program's argument, which must not look like a path, and its gate."""
         gate = Path(tempfile.mkdtemp(dir=self.scratch))
         gate.chmod(0o777)
-        if not stage.edits_meanwhile and not stage.interruption:
+        if not stage.edits_meanwhile and not stage.interruption and not stage.deleted:
             (gate / "open").touch()
         plan = {"name": name, "steps": stage.steps, "top": str(self.case.top), "gate": str(gate)}
         return json.dumps(plan).encode().hex(), gate
@@ -167,6 +187,8 @@ class Experiment:
             wait_for("the program", lambda: len(list(gate.glob("reached-*"))) >= len(items))
             for path in stage.edits_meanwhile:
                 case.write(path)
+            if stage.deleted:
+                (case.top / stage.deleted).unlink()
             edited = read_tree(self.base)
             if stage.interruption:
                 door.interrupt(stage.interruption)
@@ -175,15 +197,19 @@ class Experiment:
                 door.resume()
         remote, said = door.finish()
 
-        comparison = Comparison(case, self.base, said)
+        comparison, copy = Comparison(case, self.base, said), self.scratch / f"copy-{name}-1"
+        comparison.name_hard_links(copy)
         edits = {path: text for path, text in edited.items() if before.get(path) != text}
         for item, (report, _) in local.items():
             if report:
                 comparison.compare_reports(stage.steps, report, remote.get(item))
         sizes_seen = None if stage.interruption else {size for it in remote.values() for size in it["replaced"]}
-        trees = [tree | edits for _, tree in local.values()]
+        trees = [{path: text for path, text in (tree | edits).items() if path in edited or path not in before} for _, tree in local.values()]
         after = read_tree(self.base)
         comparison.compare_trees(stage.steps, before, edited, trees, after, sizes_seen)
+        if stage.deleted:
+            (copy / (case.top / stage.deleted).relative_to(self.base)).unlink()
+        comparison.compare_attributes(copy, trees[0].keys() - edits.keys())
         if len(door.items) == 1 and case.top != case.home:
             comparison.compare_state(stage.steps, local[1][0], remote.get(1), (trees[0], after))
         for report in remote.values():

@@ -50,9 +50,32 @@ def insert(path, databases):
     return databases[-1].execute("select count(*) from t").fetchone()[0]
 
 
+def attributes(path):
+    """The mode, and a file's time if somebody has set it."""
+    status = path.stat()
+    return [oct(status.st_mode), int(status.st_mtime) if status.st_mtime < 1e9 and path.is_file() else None]
+
+
+def change_attribute(verb, path, n):
+    if verb == "chmod":
+        path.chmod(path.stat().st_mode ^ [0o020, 0o004, 0o010][n % 3])
+    elif verb == "date":
+        os.utime(path, (0, n))
+    elif verb == "link":
+        os.link(path, f"link{path.stat().st_size}.txt")
+    else:
+        path.unlink(missing_ok=True)
+        path.write_text("read-only")
+        path.chmod(0o444)
+
+
 def perform(verb, path, text, replaced, written, databases):
     if change := {"checkpoint": checkpoint, "reshape": reshape, "insert": insert}.get(verb):
         return change(path, databases)
+    if verb in ("chmod", "date", "link", "seal"):
+        return change_attribute(verb, path, int(text.split(".")[-1]))
+    if verb == "stat":
+        return attributes(path)
     if verb == "read":
         return path.read_text()
     if verb == "list":

@@ -124,7 +124,7 @@ class Commands(Cluster):
             allot job fetch $id >&2; cat log; allot job hold $id >&2; soon "allot job fetch $id; test -e epoch"
             allot job release $id >&2; allot job wait $id >&2; cat log; ls -A | xargs""")
         self.assertEqual(printed, "starts at 0\nstarts at 0\nstarts at 8\n.allot-replaced log train.py\n")
-        self.assertIn("epoch is replaced or deleted", said)
+        self.assertIn("epoch is deleted", said)
 
     def test_a_removed_job_returns_its_files_unless_they_are_discarded(self):
         self.write("train.py", TRAIN)
@@ -238,7 +238,7 @@ class Commands(Cluster):
         _, said = self.sh("allot run -- sh -c 'echo new > data; touch .backup.part'; rm .backup.part; test ! -e .allot-replaced")
         self.assertNotIn("note", said)
         _, said = self.sh("allot run -- sh -c 'mv log ..; touch log'")
-        self.assertIn("log is replaced or deleted; its earlier version stays in .allot-replaced/", said)
+        self.assertIn("log is replaced; its earlier version stays in .allot-replaced/", said)
         printed, _ = self.sh("cat .allot-replaced/*/log.~*~; stat -c %a .allot-replaced/* | uniq")
         self.assertEqual(printed, "mine\n700\n")
 
@@ -349,12 +349,31 @@ class Commands(Cluster):
         printed, _ = self.sh("echo 1 > f; id=$(submit -- sed -i s/1/2/ f); chmod 600 f; allot job wait $id >&2; cat f; stat -c %a f")
         self.assertEqual(printed, "2\n600\n")
 
-    def test_a_file_with_the_header_of_duckdb_travels_with_its_journal(self):
+    def test_duckdb_travels_with_its_journal(self):
         self.write(".gitignore", "*.wal\n")
-        printed, said = self.sh("""echo checksumDUCK.... > x.duckdb; echo row > x.duckdb.wal
-            allot run -- sh -c 'cat x.duckdb.wal; rm x.duckdb.wal; echo row >> x.duckdb'; cat x.duckdb""")
-        self.assertEqual(printed, "row\nchecksumDUCK....\n")
-        self.assertIn("x.duckdb stays, because your journal beside it", said)
+        self.write("t.py", """
+            import duckdb, os, sys
+            db = duckdb.connect(sys.argv[1])
+            db.execute(f"create table if not exists t(x text); insert into t values('{sys.argv[2]}')")
+            print(*(x for x, in db.execute("select x from t").fetchall()), flush=True)
+            if sys.argv[2].isupper():
+                os._exit(0)
+            db.close()
+            """)
+        commands = ["allot run --mem 512 -- {}", "allot job run --mem 512 --wait -- {}", "allot map --mem 512 {} ::: 1"]
+        for command in commands:
+            script = "".join(f"{command.format(f'$PYTHON t.py r.duckdb {it}')} >&2; " for it in "AbCd")
+            self.assertEqual(self.sh(f"{script} $PYTHON t.py r.duckdb e; rm r.duckdb*")[0], "A b C d e\n", command)
+        printed, said = self.sh("""$PYTHON t.py r.duckdb A; allot run --mem 512 -- $PYTHON t.py r.duckdb b
+            $PYTHON t.py r.duckdb c; mv r.duckdb.~* other.duckdb; $PYTHON t.py other.duckdb d""")
+        self.assertEqual(printed, "A\nA b\nA c\nA b d\n")
+        self.assertIn("r.duckdb stays, because your journal beside it", said)
+
+    def test_a_file_that_is_written_anew_keeps_to_the_users_umask(self):
+        self.write("go.sh", "echo 2 > f.new; mv f.new f; chmod +x g; touch h; chmod 664 h")
+        for command in ["allot run -- sh go.sh", "allot job run --wait -- sh go.sh", "allot map sh go.sh ::: 1"]:
+            printed, _ = self.sh(f"umask 077; touch f g; {command} >&2; stat -c %a f g h | xargs; rm f g h")
+            self.assertEqual(printed, "600 700 664\n", command)
 
     def test_an_ignored_link_that_is_a_result_stays_a_link_if_it_is_named(self):
         self.write(".gitignore", "latest\n")
@@ -529,10 +548,36 @@ class Executor(Cluster):
             import os
             from allotment import Executor
             with Executor(1, cpus=0.1, mem=128) as pool:
-                print(pool.submit(os.system, "touch out/a z").exception(), os.path.exists("z"))
+                print(pool.submit(os.system, "touch out/a z; rm mine").exception(), os.path.exists("z"))
             """)
-        printed, _ = self.sh("mkdir out; unshare --mount sh -ec 'mount --bind -o ro out out; $PYTHON main.py'")
+        printed, said = self.sh("touch mine; mkdir out; unshare --mount sh -ec 'mount --bind -o ro out out; $PYTHON main.py'")
         self.assertRegex(printed, "cannot deliver out/a.* True")
+        self.assertIn("deleted its copy of mine", said)
+
+    def test_the_user_hears_of_work_that_a_worker_does_not_finish(self):
+        _, said = self.python("""
+            import atexit, threading, time
+            from concurrent.futures import ThreadPoolExecutor
+            def clean():
+                global threads
+                threads = ThreadPoolExecutor()
+                threads.submit(int).result()
+                __import__("logging")
+            def wait():
+                time.sleep(600)
+            def leave():
+                atexit.register(print)
+                threading.Thread(target=wait).start()
+            with Executor(1, cpus=0.1, mem=128) as pool:
+                pool.submit(clean).result()
+                os.write(2, b"then")
+                pool.submit(leave).result()
+                future = pool.submit(wait)
+                while not future.running():
+                    time.sleep(0.02)
+                pool.terminate_workers()
+            """)
+        self.assertRegex(said, "^then.*atexit handlers.*\n.*left a thread running.*\n.*unfinished calls do not come back\n$")
 
     def test_a_call_sees_that_the_caller_has_touched_a_file(self):
         printed, _ = self.python("""
@@ -569,6 +614,14 @@ class Executor(Cluster):
         self.assertEqual(printed, "2\n")
         self.assertIn("helper.py has changed, but the workers that have imported it keep the old code", said)
         self.assertNotIn("later.py", said)
+        printed, said = self.python("""
+            import helper, importlib
+            with Executor(1, cpus=0.1, mem=128) as pool:
+                pool.submit(helper.value).result()
+                Path("helper.py").write_text("def value(): return 30")
+                print(pool.submit(lambda: importlib.reload(helper).value()).result())
+            """)
+        self.assertEqual((printed, said), ("30\n", ""))
 
     def test_dask_reads_and_writes_by_absolute_paths(self):
         self.write("in.txt", "1\n2\n")

@@ -41,6 +41,12 @@ pub struct ResultHeader {
     /// A resumed program may look for its newest file.
     #[prost(int64, tag = "7")]
     pub modified_ns: i64,
+    /// The permissions that the command got it with, if it still has its type.
+    #[prost(uint32, optional, tag = "8")]
+    pub base_mode: Option<u32>,
+    /// Whether it is a file with further names.
+    #[prost(bool, tag = "9")]
+    pub is_linked: bool,
 }
 
 fn damaged() -> io::Error {

@@ -87,7 +87,11 @@ pub(crate) mod delivery {
             ResultNote::NotDeleted(path) => Some(DeliveryNote::NotDeleted(path)),
             ResultNote::Skipped(path, cause) => Some(DeliveryNote::Skipped(path, cause)),
             ResultNote::More(n) => Some(DeliveryNote::More(n)),
-            ResultNote::Replaced { .. } | ResultNote::MadeTwice(_) | ResultNote::Remark(_) => None,
+            ResultNote::Replaced { .. }
+            | ResultNote::Restored(_)
+            | ResultNote::Unlinked(_)
+            | ResultNote::MadeTwice(_)
+            | ResultNote::Remark(_) => None,
         });
         Ok(DeliveryReport {
             n_files: report.n_files,

@@ -7,7 +7,7 @@ use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, Stat};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps};
 
 /// What the kernel changes whenever a file is written or replaced.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -22,6 +22,9 @@ pub(crate) struct FileStamp {
     pub(crate) modified_ns: i64,
     #[prost(int64, tag = "5")]
     pub(crate) changed_ns: i64,
+    /// Whether it is a file with further names.
+    #[prost(bool, tag = "6")]
+    pub(crate) is_linked: bool,
 }
 
 pub(crate) const SECOND_NS: i64 = 1_000_000_000;
@@ -38,6 +41,7 @@ impl From<Stat> for FileStamp {
             len: stat.st_size.unsigned_abs(),
             modified_ns: time(stat.st_mtime, stat.st_mtime_nsec.into()),
             changed_ns: time(stat.st_ctime, stat.st_ctime_nsec.into()),
+            is_linked: stat.st_nlink > 1 && FileType::from_raw_mode(stat.st_mode).is_file(),
         }
     }
 }
@@ -185,28 +189,42 @@ pub(crate) fn is_no_directory(error: &io::Error) -> bool {
 
 /// Sets a file's times to the present.
 pub(crate) fn touch(file: &File) -> io::Result<()> {
-    let now = rustix::fs::Timespec {
+    let now = Timespec {
         tv_sec: 0,
         tv_nsec: rustix::fs::UTIME_NOW,
     };
-    let times = rustix::fs::Timestamps {
+    let times = Timestamps {
         last_access: now,
         last_modification: now,
     };
     Ok(rustix::fs::futimens(file, &times)?)
 }
 
-/// Sets the modification time of an entry itself, unless that is unknown (0).
-pub(crate) fn set_time_of_entry(directory: &File, name: &[u8], modified_ns: i64) -> io::Result<()> {
-    let time = |tv_sec, tv_nsec| rustix::fs::Timespec { tv_sec, tv_nsec };
-    let times = rustix::fs::Timestamps {
-        last_access: time(0, rustix::fs::UTIME_OMIT),
-        last_modification: time(modified_ns / SECOND_NS, modified_ns % SECOND_NS),
+/// Sets only the modification time, unless that is unknown (0).
+const fn modified_at(modified_ns: i64) -> Timestamps {
+    let omitted = Timespec {
+        tv_sec: 0,
+        tv_nsec: rustix::fs::UTIME_OMIT,
     };
-    if modified_ns > 0 {
-        rustix::fs::utimensat(directory, name, &times, AtFlags::SYMLINK_NOFOLLOW)?;
+    Timestamps {
+        last_access: omitted,
+        last_modification: match modified_ns {
+            ..=0 => omitted,
+            _ => Timespec {
+                tv_sec: modified_ns / SECOND_NS,
+                tv_nsec: modified_ns % SECOND_NS,
+            },
+        },
     }
-    Ok(())
+}
+
+pub(crate) fn set_time(file: &File, modified_ns: i64) -> io::Result<()> {
+    Ok(rustix::fs::futimens(file, &modified_at(modified_ns))?)
+}
+
+pub(crate) fn set_time_of_link(directory: &File, name: &[u8], modified_ns: i64) -> io::Result<()> {
+    let (times, flags) = (modified_at(modified_ns), AtFlags::SYMLINK_NOFOLLOW);
+    Ok(rustix::fs::utimensat(directory, name, &times, flags)?)
 }
 
 /// Whether `directory` is `root` or lies below it, however it was reached.

@@ -66,7 +66,7 @@ pub mod internal {
     pub use crate::live::LiveProject;
     pub use crate::named_files::{ENTRY_LEN, NamedFile, NamedFiles, followed_links};
     pub use crate::notes::{ResultNote, ResultReport};
-    pub use crate::open_files::written_inodes;
+    pub use crate::open_files::{written_file_below, written_inodes};
     pub use crate::origin::{DirectoryIdentity, ProjectOrigin, boot_id};
     pub use crate::place::{PLACE_FILE, ProjectPlace, origin_of};
     pub use crate::result_mark::{mark_result, result_origin};

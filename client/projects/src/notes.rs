@@ -24,9 +24,10 @@ pub enum ResultNote {
     Outside(PathBuf, PathBuf),
     #[error("{} stays, because your journal beside it would damage the command's version, which is {}; close the database before you submit", .0.display(), .1.display())]
     Journal(PathBuf, PathBuf),
-    #[error("{} is replaced or deleted{}; its earlier version stays in {} for {KEPT_DAYS} days{}", path.display(), with_others(*n_others), directory.display(), without(unseen.as_deref()))]
+    #[error("{} is {}; its earlier version stays in {} for {KEPT_DAYS} days{}{}", path.display(), if *is_deleted { "deleted" } else { "replaced" }, directory.display(), with_others(*n_others), without(unseen.as_deref()))]
     Replaced {
         path: PathBuf,
+        is_deleted: bool,
         n_others: usize,
         directory: PathBuf,
         /// One of them that the command did not get.
@@ -34,6 +35,10 @@ pub enum ResultNote {
     },
     #[error("several commands wrote the same {}, each in its own copy; if they append to it or count in it, give each a file of its own", .0.display())]
     MadeTwice(PathBuf),
+    #[error("{} was deleted or renamed here after the command got it, and comes back with the command's changes", .0.display())]
+    Restored(PathBuf),
+    #[error("{} was a hard link, but arrives as a separate file; its other names do not change with it", .0.display())]
+    Unlinked(PathBuf),
     #[error("the command deleted its copy of {}, and yours stays", .0.display())]
     NotDeleted(PathBuf),
     #[error("{} does not come back ({})", .0.display(), .1)]
@@ -47,7 +52,7 @@ pub enum ResultNote {
 fn with_others(n: usize) -> String {
     match n {
         0 => String::new(),
-        n => format!(", like {n} more"),
+        n => format!(", with those of {n} more file(s)"),
     }
 }
 
@@ -79,13 +84,14 @@ impl ResultReport {
     }
 
     /// All replaced results share the first note, so that no limit hides where they are.
-    pub(crate) fn note_replaced(&mut self, path: PathBuf, directory: PathBuf) {
+    pub(crate) fn note_replaced(&mut self, path: PathBuf, is_deleted: bool, directory: PathBuf) {
         if let Some(ResultNote::Replaced { n_others, .. }) = self.notes.first_mut() {
             *n_others += 1;
             return;
         }
         let note = ResultNote::Replaced {
             path,
+            is_deleted,
             n_others: 0,
             directory,
             unseen: None,

@@ -70,7 +70,7 @@ impl fmt::Display for OmissionCause {
             Self::SpecialFile => "special file",
             Self::Environment => "virtual environment",
             Self::ClusterData => "a cluster's data",
-            Self::Internal => "version control or cache",
+            Self::Internal => "version control, cache or temporary",
         })
     }
 }

@@ -3,14 +3,27 @@
 use std::collections::BTreeSet;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+/// The links to the open files of a process whose access, as a mode, has these bits of the `mask`.
+fn descriptors(process: u32, mask: u32, bits: u32) -> impl Iterator<Item = PathBuf> {
+    let links = fs::read_dir(format!("/proc/{process}/fd"));
+    (links.into_iter().flatten().flatten())
+        .filter(move |link| link.metadata().is_ok_and(|it| it.mode() & mask == bits))
+        .map(|link| link.path())
+}
 
 /// The inodes of the files that a process has open for writing.
 pub fn written_inodes(process: u32) -> BTreeSet<u64> {
-    let descriptors = fs::read_dir(format!("/proc/{process}/fd"));
-    (descriptors.into_iter().flatten().flatten())
-        .filter(|link| link.metadata().is_ok_and(|it| it.mode() & 0o200 != 0))
-        .filter_map(|link| link.path().metadata().ok())
+    (descriptors(process, 0o200, 0o200).filter_map(|link| link.metadata().ok()))
         .filter(Metadata::is_file)
         .map(|it| it.ino())
         .collect()
+}
+
+/// A file below `top` that a process has open only for writing. Databases also read theirs, and
+/// flush them at each commit.
+pub fn written_file_below(process: u32, top: &Path) -> Option<PathBuf> {
+    descriptors(process, 0o600, 0o200)
+        .find_map(|link| Some(link.read_link().ok()?.strip_prefix(top).ok()?.to_owned()))
 }

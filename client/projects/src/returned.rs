@@ -86,8 +86,8 @@ impl ReturnedPaths {
                         Vec::new()
                     },
                     base: (!kind.is_dir()).then(|| entry.contents.clone()),
-                    skipped: None,
                     modified_ns: entry.modified_ns,
+                    ..ResultHeader::default()
                 });
             }
         }

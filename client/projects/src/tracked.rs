@@ -21,6 +21,7 @@ use crate::manifest::{Manifest, ManifestEntry, PLACEHOLDER};
 use crate::omission::OmissionCause;
 use crate::selection::is_denied_or_gone;
 
+/// The mode of the top, and of a directory whose own is unknown.
 const DIRECTORY_MODE: u32 = 0o755;
 /// How much earlier than its real time a file that has just been written may appear in a copy.
 pub const TIME_SHIFT_NS: i64 = 10_000_000;
@@ -41,6 +42,15 @@ pub struct FileVersion {
 impl FileVersion {
     pub(crate) const fn kind(&self) -> FileType {
         FileType::from_raw_mode(self.mode)
+    }
+
+    /// Its owner can always read a copy, and change the entries of a directory.
+    const fn mode_in_copy(&self) -> u32 {
+        match (self.kind(), self.mode & 0o777) {
+            (FileType::Directory, 0) => DIRECTORY_MODE,
+            (FileType::Directory, mode) => mode | 0o700,
+            (_, mode) => mode | 0o400,
+        }
     }
 }
 
@@ -172,10 +182,12 @@ impl TrackedTree {
             self.n_listings += 1;
             self.retimed.insert(files::split(&scope).0.to_owned());
             walk(root, &scope, &mut |found| {
-                if found.is_directory_with_other_mode() {
-                    reset_mode(found.parent, found.name)?;
+                let entry = (self.entries.get_mut(found.path)).filter(|it| it.is_untouched(found));
+                let mode = (entry.as_ref()).map_or(DIRECTORY_MODE, |it| it.version.mode_in_copy());
+                if found.is_directory_without_mode(mode) {
+                    reset_mode(found.parent, found.name, mode)?;
                 }
-                match (self.entries.get_mut(found.path)).filter(|it| it.is_untouched(found)) {
+                match entry {
                     Some(entry) => {
                         entry.listing = self.n_listings;
                         self.missing.remove(found.path);
@@ -233,8 +245,7 @@ impl TrackedTree {
         for path in std::mem::take(&mut self.retimed) {
             if let Some(version) = self.version(&path).filter(|it| it.kind().is_dir()) {
                 let directory = files::open_directory(root, &path)?;
-                let _of_another_user =
-                    files::set_time_of_entry(&directory, b".", version.modified_ns);
+                let _of_another_user = files::set_time(&directory, version.modified_ns);
             }
         }
         self.knows_differing = true;
@@ -256,18 +267,23 @@ impl TrackedTree {
                 if let Some(entry) = &mut entry {
                     entry.listing = self.n_listings;
                     if entry.is_untouched(found) && !found.is_closed_directory() {
-                        if found.is_directory_with_other_mode() {
+                        let mode = entry.version.mode_in_copy();
+                        if found.is_directory_without_mode(mode) {
                             add_scope(&mut differing, found.path);
+                            if (found.stamp.mode ^ mode) & 0o077 != 0 {
+                                changes.extend(describe(found, Some(entry))?);
+                            }
                         }
                         return Ok(true);
                     }
                 }
                 add_scope(&mut differing, found.path);
-                let base = entry.map(|it| &it.version);
-                if base.is_some_and(|it| it.kind().is_dir() != found.stamp.kind().is_dir()) {
+                let entry = entry.as_deref();
+                if entry.is_some_and(|it| it.version.kind().is_dir() != found.stamp.kind().is_dir())
+                {
                     changes.push(ResultHeader::deletion(found.path.to_owned(), false));
                 }
-                let change = describe(found, base)?;
+                let change = describe(found, entry)?;
                 let change =
                     change.filter(|it| it.skipped.is_none() || !self.skipped.contains(&it.path));
                 let is_sent = change.as_ref().is_some_and(|it| it.skipped.is_none());
@@ -325,7 +341,9 @@ impl TrackedTree {
             parent => parent?,
         };
         match FileStamp::at(&parent, name)?.map(|it| it.kind().is_dir()) {
-            Some(true) if version.kind().is_dir() => return Ok(()),
+            Some(true) if version.kind().is_dir() => {
+                return self.repeat_attributes(root, path, &version).map(drop);
+            }
             Some(true) => files::remove_tree(&parent, name)?,
             Some(false) => unlinkat(&parent, name, AtFlags::empty())?,
             None => {}
@@ -352,6 +370,43 @@ impl TrackedTree {
         }
         self.insert(path.to_owned(), version, stamp);
         Ok(())
+    }
+
+    /// Repeats a change of only the mode or the time, and returns whether it is one.
+    ///
+    /// # Errors
+    /// The entry cannot be changed.
+    pub fn repeat_attributes(
+        &mut self,
+        root: &File,
+        path: &[u8],
+        version: &FileVersion,
+    ) -> io::Result<bool> {
+        let ((directory, name), kind) = (files::split(path), version.kind());
+        let Some(entry) = self.entries.get_mut(path).filter(|it| {
+            it.version.kind() == kind
+                && (kind.is_dir() || kind.is_file() && it.version.contents == version.contents)
+        }) else {
+            return Ok(false);
+        };
+        let parent = files::open_directory(root, directory);
+        let Ok(file) = parent.and_then(|it| files::open_entry(&it, name, OFlags::RDONLY)) else {
+            return Ok(false);
+        };
+        let stamp = FileStamp::of(&file)?;
+        if stamp.kind() != kind || kind.is_file() && entry.stamp != Some(stamp) {
+            return Ok(false);
+        }
+        if version.mode & 0o777 != 0 {
+            fchmod(&file, permissions(version.mode_in_copy()))?;
+            entry.version.mode = version.mode;
+        }
+        if kind.is_file() {
+            set_past_time(&file, version.modified_ns, &mut None)?;
+            entry.version.modified_ns = version.modified_ns;
+            entry.stamp = Some(FileStamp::of(&file)?);
+        }
+        Ok(true)
     }
 
     /// Like [`Self::repeat`], but keeps the inode of a file if it is among `open`, so that what a
@@ -396,7 +451,7 @@ impl TrackedTree {
         // Truncating it first would crash a thread that reads it through a memory map.
         let len = file.stream_position()?;
         file.set_len(len)?;
-        fchmod(&file, permissions(version.mode | 0o400))?;
+        fchmod(&file, permissions(version.mode_in_copy()))?;
         set_past_time(&file, version.modified_ns, &mut None)?;
         let stamp = FileStamp::of(&file)?;
         version.len = stamp.len;

@@ -42,6 +42,8 @@ pub struct ResultFiles {
     pub(crate) written: Option<Vec<PathBuf>>,
     /// The notes that many commands cause.
     remarks: BTreeSet<String>,
+    /// The caller takes these, also after an error.
+    pub notes: Vec<ResultNote>,
     spool: Spool,
 }
 
@@ -59,6 +61,7 @@ impl ResultFiles {
             followed_by_inputs: Arc::default(),
             written: None,
             remarks: BTreeSet::new(),
+            notes: Vec::new(),
             spool: Spool::default(),
         }
     }
@@ -78,9 +81,9 @@ impl ResultFiles {
         body: ResultBody,
         (number, is_success): (u64, bool),
         is_whole: bool,
-    ) -> anyhow::Result<(ResultBody, Vec<ResultNote>)> {
+    ) -> anyhow::Result<ResultBody> {
         if !(body.records()).any(|it| it.is_ok_and(|it| it.file.is_some())) {
-            return Ok((body, Vec::new()));
+            return Ok(body);
         }
         let directory = match &mut self.directory {
             Some(directory) => directory,
@@ -120,6 +123,8 @@ impl ResultFiles {
                     base: file.base.clone(),
                     skipped: file.skipped.clone(),
                     modified_ns: file.modified_ns.unwrap_or_default(),
+                    base_mode: file.base_mode,
+                    is_linked: file.is_linked.unwrap_or_default(),
                 };
                 // Nothing keeps the other files for a second attempt.
                 let added = delivery.add(&header, &mut FileData(&mut records, Bytes::new()));
@@ -141,16 +146,17 @@ impl ResultFiles {
         self.written
             .iter_mut()
             .for_each(|it| it.append(&mut report.paths));
-        if let Some(error) = failure {
-            anyhow::bail!("{error}; correct that, and run its command again");
-        }
         report.notes.retain(|note| match note {
             ResultNote::Remark(_) | ResultNote::MadeTwice(_) => {
                 self.remarks.insert(note.to_string())
             }
             _ => true,
         });
-        Ok((printed, report.notes))
+        self.notes.append(&mut report.notes);
+        if let Some(error) = failure {
+            anyhow::bail!("{error}; correct that, and run its command again");
+        }
+        Ok(printed)
     }
 }
 
@@ -217,7 +223,10 @@ mod tests {
     fn no_version_is_lost_and_nothing_leaves_the_directory() {
         let directory = tempfile::tempdir().unwrap();
         let mut downloads = ResultFiles::new(directory.path().to_owned(), 0, true);
-        let mut extract = |body, end, is_whole| downloads.extract(body, end, is_whole);
+        let mut extract = |body, end, is_whole| {
+            let rest = downloads.extract(body, end, is_whole);
+            rest.map(|it| (it, std::mem::take(&mut downloads.notes)))
+        };
         for (number, text, n_notes) in [(1, "a", 0), (2, "a", 1), (3, "b", 1)] {
             let (rest, notes) = extract(body("d/x", S_IFREG, text), (number, true), true).unwrap();
             assert_eq!((rest.records().count(), notes.len()), (1, n_notes));

@@ -1,9 +1,10 @@
 //! Writes a command's results into the user's directory, for every kind of command.
 //!
 //! `placement` gives a result the name of the version that its command got, or of an earlier result.
-//! Otherwise both versions stay. `removal` keeps what loses its name. Repeating a delivery changes
-//! nothing.
+//! Otherwise both versions stay. `removal` keeps what loses its name, and `attributes` sets modes and
+//! times. Repeating a delivery changes nothing.
 
+mod attributes;
 mod placement;
 mod removal;
 
@@ -12,7 +13,6 @@ use std::fs::File;
 use std::io::{self, Read, Write as _};
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, RenameFlags, renameat_with};
 use rustix::io::Errno;
@@ -37,6 +37,7 @@ pub struct ResultDirectory {
     root: File,
     is_home: bool,
     has_expired: bool,
+    has_noted_link: bool,
     /// Whether files are on disk when their delivery has finished.
     pub is_durable: bool,
     /// Whether a command gets the results of the others of its submission, as an executor's calls do.
@@ -82,6 +83,7 @@ impl ResultDirectory {
                 || HOME_MARKERS.iter().any(has),
             root: root.try_clone().map_err(at(b"."))?,
             has_expired: false,
+            has_noted_link: false,
             is_durable: true,
             shares_results: false,
             follows_deletions: true,
@@ -141,14 +143,6 @@ fn lock(path: &[u8]) -> MutexGuard<'static, ()> {
     lock.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Programs look for their newest file. The agent's clock may be ahead, so no time is moved forward.
-fn set_time(file: &File, modified_ns: i64) -> io::Result<()> {
-    match (1..FileStamp::of(file)?.modified_ns).contains(&modified_ns) {
-        true => file.set_modified(UNIX_EPOCH + Duration::from_nanos(modified_ns.unsigned_abs())),
-        false => Ok(()),
-    }
-}
-
 /// Renames, and fails with `EEXIST` if `must_be_new` and the name is taken. NFS cannot check that.
 fn rename(from: (&File, &[u8]), to: (&File, &[u8]), must_be_new: bool) -> Result<(), Errno> {
     let rename = |flags| renameat_with(from.0, from.1, to.0, to.1, flags);
@@ -171,7 +165,7 @@ impl ResultDelivery<'_> {
         for (path, modified_ns) in &self.directory_times {
             let _of_another_user = self
                 .open_existing(path)
-                .and_then(|it| set_time(&it, *modified_ns));
+                .and_then(|it| attributes::set_time(&it, *modified_ns));
         }
         for path in self.changed.iter().filter(|_| self.directory.is_durable) {
             // Not every network file system can sync a directory, and the files are synced.
@@ -222,9 +216,7 @@ impl ResultDelivery<'_> {
         let guarded = files::names(&header.path).enumerate().position(is_guarded);
         let guarded = guarded.filter(|_| header.base.is_none());
         if kind.is_dir() {
-            let (_, path) = self.enter(&header.path, guarded, header.mode | 0o700)?;
-            self.directory_times.push((path, header.modified_ns));
-            return Ok(());
+            return self.add_directory(header, guarded);
         }
         let (parent, name) = files::split(&header.path);
         let (directory, directory_path) = self.enter(parent, guarded, 0o777)?;
@@ -269,6 +261,11 @@ impl ResultDelivery<'_> {
             };
             self.report.note(note(path, as_path(&placed).to_owned()));
         }
+        // A package manager may link thousands of files.
+        if header.is_linked && !std::mem::replace(&mut self.directory.has_noted_link, true) {
+            let path = as_path(&placed).to_owned();
+            self.report.note(ResultNote::Unlinked(path));
+        }
         self.journals.extend(
             journals::database_of(&placed)
                 .is_some()
@@ -276,6 +273,28 @@ impl ResultDelivery<'_> {
         );
         self.changed.insert(directory_path);
         self.report.n_files += 1;
+        Ok(())
+    }
+
+    fn add_directory(&mut self, header: &ResultHeader, guarded: Option<usize>) -> io::Result<()> {
+        if header.base_mode.is_none() {
+            let (directory, path) = self.enter(&header.path, guarded, header.mode | 0o700)?;
+            if path == header.path && files::is_within(&directory, &self.directory.root) {
+                attributes::set_mode(&directory, header, None)?;
+            }
+            self.directory_times.push((path, header.modified_ns));
+        } else if let Ok(directory) = self.open_existing(&header.path) {
+            let is_own = guarded.is_none() && files::is_within(&directory, &self.directory.root);
+            if is_own && !self.is_of_failure {
+                return attributes::set_mode(
+                    &directory,
+                    header,
+                    Some(FileStamp::of(&directory)?.mode),
+                );
+            }
+            let (path, cause) = (as_path(&header.path).to_owned(), "its new mode".to_owned());
+            self.report.note(ResultNote::Skipped(path, cause));
+        }
         Ok(())
     }
 
@@ -354,20 +373,22 @@ impl ResultDelivery<'_> {
             self.report.len += chunk.len() as u64;
             file.write_all(chunk)
         })?;
-        self.complete(&file, header, &contents).map(|()| contents)
+        self.complete(&file, header, &contents, None)
+            .map(|()| contents)
     }
 
-    /// Gives a file that has all its data the attributes of a result.
-    fn complete(&self, file: &File, header: &ResultHeader, contents: &[u8]) -> io::Result<()> {
+    /// Gives a file that has all its data the attributes of a result. `own_mode` is that of the
+    /// user's version.
+    fn complete(
+        &self,
+        file: &File,
+        header: &ResultHeader,
+        contents: &[u8],
+        own_mode: Option<u32>,
+    ) -> io::Result<()> {
         result_mark::write(file, self.origin, contents);
-        if header.base.is_some() {
-            // The umask is for new files. A file system without permissions rejects this.
-            let _ = rustix::fs::fchmod(file, files::permissions(header.mode | 0o400));
-        } else if header.mode & 0o200 == 0 {
-            let _ =
-                rustix::fs::fchmod(file, files::permissions(FileStamp::of(file)?.mode & !0o200));
-        }
-        let _of_another_user = set_time(file, header.modified_ns);
+        attributes::set_mode(file, header, own_mode)?;
+        let _of_another_user = attributes::set_time(file, header.modified_ns);
         match self.directory.is_durable {
             true => file.sync_all(),
             false => Ok(()),

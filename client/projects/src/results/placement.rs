@@ -6,14 +6,14 @@ use std::io;
 use rustix::fs::{FileType, OFlags};
 use rustix::io::Errno;
 
-use super::{ResultDelivery, lock, rename};
+use super::{ResultDelivery, attributes, lock, rename};
 use crate::archive::ResultHeader;
 use crate::delivery::ResultOrigin;
 use crate::digest::read_chunks;
 use crate::files::{self, FileStamp};
 use crate::notes::ResultNote;
 use crate::open_files::written_inodes;
-use crate::result_mark;
+use crate::{journals, result_mark};
 
 /// What a name in the user's directory holds.
 pub(super) struct ExistingFile {
@@ -207,6 +207,15 @@ impl ResultDelivery<'_> {
                     renamed => renamed?,
                 }
                 drop(renaming);
+                // This delivery may have removed a journal itself.
+                if stamp.is_none()
+                    && (is_wanted && n == 0)
+                    && header.base_mode.is_some()
+                    && journals::database_of(&name).is_none()
+                {
+                    let path = files::as_path(&header.path).to_owned();
+                    self.report.note(ResultNote::Restored(path));
+                }
                 if FileType::from_raw_mode(header.mode).is_symlink() {
                     let _marking = lock(directory_path);
                     result_mark::write_on_link(directory, &name, self.origin, contents);
@@ -228,7 +237,7 @@ impl ResultDelivery<'_> {
         self.remove_journals(directory, directory_path, name);
         if placement == Placement::KeepEarlier {
             // That fails behind a link or a mount, where both versions then stay side by side.
-            if self.keep(directory, directory_path, name).is_err() {
+            if self.keep(directory, directory_path, name, false).is_err() {
                 return Ok(Vacancy::Blocked);
             }
             if !existing.is_of_command(self.origin) && header.base.is_none() {
@@ -236,31 +245,32 @@ impl ResultDelivery<'_> {
             }
             return Ok(Vacancy::Free);
         }
-        let (stamp, mut header) = (existing.stamp, header.clone());
+        let stamp = existing.stamp;
         let are_files = stamp.kind().is_file() && FileType::from_raw_mode(header.mode).is_file();
-        // The user may have made it private or executable since the submission.
-        if are_files
-            && existing.is_users()
-            && !self.directory.shares_results
-            && (1..stamp.changed_ns).contains(&self.origin.submitted_ns.cast_signed())
-        {
-            header.mode = header.mode & (stamp.mode | !0o077) | stamp.mode & 0o111;
+        let own_mode = are_files.then_some(stamp.mode);
+        if are_files && header.base_mode != Some(stamp.mode & 0o777) {
             let draft = files::open_entry(directory, &self.draft, OFlags::RDONLY)?;
-            let _has_no_modes = rustix::fs::fchmod(draft, files::permissions(header.mode));
+            attributes::set_mode(&draft, header, own_mode)?;
         }
         let is_open = |caller| written_inodes(caller).contains(&stamp.inode);
         let is_writable = are_files && stamp.mode & 0o200 != 0;
+        let is_seen = placement == Placement::ReplaceSeen;
         let file = match files::extend(directory, name, &self.draft)? {
             Some(file) => file,
-            None if placement != Placement::ReplaceSeen => return Ok(Vacancy::Replaceable),
-            None if is_writable && self.directory.caller.is_some_and(is_open) => {
+            None if is_seen && is_writable && self.directory.caller.is_some_and(is_open) => {
                 self.overwrite_seen(directory, directory_path, name)?
             }
             None => {
-                let _as_locally = self.keep_seen(directory, directory_path, name);
+                if stamp.is_linked {
+                    let path = files::as_path(&header.path).to_owned();
+                    self.report.note(ResultNote::Unlinked(path));
+                }
+                if is_seen {
+                    let _as_locally = self.keep_seen(directory, directory_path, name);
+                }
                 return Ok(Vacancy::Replaceable);
             }
         };
-        (self.complete(&file, &header, contents)).map(|()| Vacancy::Written)
+        (self.complete(&file, header, contents, own_mode)).map(|()| Vacancy::Written)
     }
 }

@@ -61,7 +61,7 @@ impl ResultDelivery<'_> {
         if (is_shared || existing.is_earlier(self.origin))
             && FileStamp::at(directory, name)? == Some(stamp)
         {
-            self.keep(directory, parent, name)?;
+            self.keep(directory, parent, name, true)?;
         }
         Ok(())
     }
@@ -131,10 +131,11 @@ impl ResultDelivery<'_> {
         directory: &File,
         directory_path: &[u8],
         name: &[u8],
+        is_deleted: bool,
     ) -> io::Result<()> {
         let (kept, free) = self.find_room(directory_path, name, 0..usize::MAX)?;
         rename((directory, name), (&kept, &free), true)?;
-        self.note_replaced(&files::join(directory_path, name));
+        self.note_replaced(&files::join(directory_path, name), is_deleted);
         Ok(())
     }
 
@@ -150,7 +151,7 @@ impl ResultDelivery<'_> {
             let (kept, free) = self.find_room(directory_path, name, SEEN_VERSIONS)?;
             rustix::fs::linkat(directory, name, &kept, &*free, AtFlags::empty())
                 .or_else(|_| rename((directory, name), (&kept, &free), true))?;
-            self.note_replaced(&files::join(directory_path, name));
+            self.note_replaced(&files::join(directory_path, name), false);
         }
         Ok(())
     }
@@ -167,7 +168,7 @@ impl ResultDelivery<'_> {
             && let Ok((kept, free)) = self.find_room(directory_path, name, SEEN_VERSIONS)
         {
             io::copy(&mut file, &mut files::create_entry(&kept, &free, 0o600)?)?;
-            self.note_replaced(&files::join(directory_path, name));
+            self.note_replaced(&files::join(directory_path, name), false);
             file.rewind()?;
         }
         let mut draft = files::open_entry(directory, &self.draft, OFlags::RDONLY)?;
@@ -175,8 +176,12 @@ impl ResultDelivery<'_> {
         file.set_len(len).map(|()| file)
     }
 
-    fn note_replaced(&mut self, path: &[u8]) {
+    fn note_replaced(&mut self, path: &[u8], is_deleted: bool) {
         let top = replaced::directory_of(self.origin.submitted_ns);
-        (self.report).note_replaced(as_path(path).to_owned(), as_path(&top).to_owned());
+        (self.report).note_replaced(
+            as_path(path).to_owned(),
+            is_deleted,
+            as_path(&top).to_owned(),
+        );
     }
 }

@@ -6,7 +6,7 @@ use std::mem::MaybeUninit;
 
 use rustix::fs::{FileType, OFlags, RawDir};
 
-use super::{DIRECTORY_MODE, FileVersion, WHOLE, contents_of};
+use super::{FileVersion, TrackedEntry, WHOLE, contents_of};
 use crate::archive::ResultHeader;
 use crate::files::{self, FileStamp};
 use crate::omission::{self, OmissionCause};
@@ -21,8 +21,8 @@ pub(super) struct FoundEntry<'a> {
 }
 
 impl FoundEntry<'_> {
-    pub(super) fn is_directory_with_other_mode(&self) -> bool {
-        self.stamp.kind().is_dir() && self.stamp.mode & 0o7777 != DIRECTORY_MODE
+    pub(super) fn is_directory_without_mode(&self, mode: u32) -> bool {
+        self.stamp.kind().is_dir() && self.stamp.mode & 0o7777 != mode & 0o777
     }
 
     pub(super) fn is_closed_directory(&self) -> bool {
@@ -78,9 +78,14 @@ pub(super) fn walk(
 
 /// Whether a file still is this version. One that was written again with the same contents is a
 /// result, which another job of its array must not replace.
-fn is_unchanged(found: &FoundEntry<'_>, version: &FileVersion) -> bool {
+fn is_unchanged(
+    found: &FoundEntry<'_>,
+    TrackedEntry { version, stamp, .. }: &TrackedEntry,
+) -> bool {
+    let modified_ns = found.stamp.modified_ns;
+    let is_early = modified_ns <= version.modified_ns.max(1);
     (found.stamp.mode, found.stamp.len) == (version.mode | 0o400, version.len)
-        && found.stamp.modified_ns <= version.modified_ns.max(0)
+        && stamp.map_or(is_early, |it| it.modified_ns == modified_ns)
         && has_contents(found, version)
 }
 
@@ -92,10 +97,10 @@ pub(super) fn has_contents(found: &FoundEntry<'_>, version: &FileVersion) -> boo
     (version.contents.as_ref()).is_some_and(|it| digests().is_ok_and(|found| found == *it))
 }
 
-/// The change of an entry that may differ from its `base`.
+/// The change of an entry that may differ from what was `expected`.
 pub(super) fn describe(
     found: &FoundEntry<'_>,
-    base: Option<&FileVersion>,
+    expected: Option<&TrackedEntry>,
 ) -> io::Result<Option<ResultHeader>> {
     let FoundEntry {
         parent,
@@ -103,10 +108,15 @@ pub(super) fn describe(
         path,
         stamp,
     } = *found;
+    let base = expected.map(|it| &it.version);
+    // A time of 0 would count as unknown.
+    let modified_ns = stamp.modified_ns.max(1);
     let mut header = ResultHeader {
         path: path.to_owned(),
         mode: stamp.mode,
         base: (base.filter(|it| !it.kind().is_dir())).and_then(|it| it.contents.clone()),
+        base_mode: (base.filter(|it| it.kind() == stamp.kind())).map(FileVersion::mode_in_copy),
+        is_linked: stamp.is_linked,
         ..ResultHeader::default()
     };
     let cause = match stamp.kind() {
@@ -117,15 +127,17 @@ pub(super) fn describe(
             header.target = files::read_link(parent, name)?;
             None
         }
-        FileType::RegularFile if base.is_some_and(|it| is_unchanged(found, it)) => return Ok(None),
+        FileType::RegularFile if expected.is_some_and(|it| is_unchanged(found, it)) => {
+            return Ok(None);
+        }
         FileType::RegularFile => {
-            (header.len, header.modified_ns) = (stamp.len, stamp.modified_ns);
+            (header.len, header.modified_ns) = (stamp.len, modified_ns);
             None
         }
         FileType::Directory => match files::open_entry(parent, name, OFlags::RDONLY) {
             Err(error) if is_denied_or_gone(&error) => Some(OmissionCause::Unreadable),
             opened => {
-                header.modified_ns = stamp.modified_ns;
+                header.modified_ns = modified_ns;
                 opened.map(|_| omission::of_directory(parent, name))?
             }
         },

@@ -2,16 +2,15 @@
 
 use std::fs::File;
 use std::io;
-use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::fs::{OFlags, fchmod, mkdirat, symlinkat};
 
-use super::{DIRECTORY_MODE, DataSource, FileVersion, TIME_SHIFT_NS};
+use super::{DataSource, FileVersion, TIME_SHIFT_NS};
 use crate::files::{self, FileStamp, permissions};
 
-pub(super) fn reset_mode(parent: &File, name: &[u8]) -> io::Result<()> {
+pub(super) fn reset_mode(parent: &File, name: &[u8], mode: u32) -> io::Result<()> {
     let directory = files::open_entry(parent, name, OFlags::DIRECTORY)?;
-    Ok(fchmod(directory, permissions(DIRECTORY_MODE))?)
+    Ok(fchmod(directory, permissions(mode))?)
 }
 
 /// Sets a time before `now_ns`, so that even a write within the same clock tick changes it. Later
@@ -27,8 +26,7 @@ pub(super) fn set_past_time(
     };
     let limit = now_ns - TIME_SHIFT_NS;
     let excess = (wanted_ns.saturating_sub(limit) >> 20).clamp(0, TIME_SHIFT_NS - 1);
-    let modified = (wanted_ns.min(limit) + excess).max(0);
-    file.set_modified(UNIX_EPOCH + Duration::from_nanos(modified.unsigned_abs()))
+    files::set_time(file, (wanted_ns.min(limit) + excess).max(1))
 }
 
 /// The files that are created together share `now_ns`.
@@ -41,16 +39,16 @@ pub(super) fn create(
 ) -> io::Result<()> {
     let name = files::split(path).1;
     if version.kind().is_dir() {
-        mkdirat(parent, name, permissions(DIRECTORY_MODE))?;
-        return reset_mode(parent, name);
+        mkdirat(parent, name, permissions(version.mode_in_copy()))?;
+        return reset_mode(parent, name, version.mode_in_copy());
     }
     if version.kind().is_symlink() {
         let target = version.contents.as_deref().unwrap_or_default();
         symlinkat(target, parent, name)?;
-        return files::set_time_of_entry(parent, name, version.modified_ns);
+        return files::set_time_of_link(parent, name, version.modified_ns);
     }
     let mut file = files::create_entry(parent, name, 0o600)?;
     source(path, version, &mut file)?;
-    fchmod(&file, permissions(version.mode | 0o400))?;
+    fchmod(&file, permissions(version.mode_in_copy()))?;
     set_past_time(&file, version.modified_ns, now_ns)
 }

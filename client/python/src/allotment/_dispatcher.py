@@ -136,6 +136,8 @@ class Dispatcher(threading.Thread):
 
     def abort(self) -> None:
         self.close(cancel_pending=True)
+        if self._running and self._follows_files:
+            self._note("the files of unfinished calls do not come back")
         self.broken = self.broken or ClusterError("the executor's workers were terminated")
         with contextlib.suppress(OSError):
             self.relay.socket.shutdown(socket.SHUT_RDWR)

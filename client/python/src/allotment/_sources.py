@@ -33,18 +33,27 @@ class ImportedSources:
 
     def __init__(self) -> None:
         self._n_modules = 0
-        self._digests: dict[str, bytes | None] = {}
+        self._loaded: dict[str, tuple[object, bytes | None]] = {}
+        """The spec and the file's digest of each module. A reload gives it another spec."""
 
     def update(self) -> None:
         """Remember the modules that were imported since the last time."""
         if self._n_modules != len(sys.modules):
             self._n_modules = len(sys.modules)
-            # The functions of `__main__` travel with each call.
-            paths = (source_file(module) for name, module in list(sys.modules.items()) if name != "__main__")
-            self._digests.update({it: _digest(it) for it in paths if it and it not in self._digests})
+            self._read_loaded()
 
     def changed(self) -> list[str]:
-        return [path for path, digest in self._digests.items() if _digest(path) != digest]
+        """Return the files that differ from what was last imported or reloaded."""
+        return [path for path in self._read_loaded() if _digest(path) != self._loaded[path][1]]
+
+    def _read_loaded(self) -> list[str]:
+        # The functions of `__main__` travel with each call.
+        modules = {source_file(module): module for name, module in list(sys.modules.items()) if name != "__main__"}
+        specs = {path: object.__getattribute__(it, "__dict__").get("__spec__") for path, it in modules.items() if path}
+        for path, spec in specs.items():
+            if path not in self._loaded or self._loaded[path][0] is not spec:
+                self._loaded[path] = (spec, _digest(path))
+        return list(specs)
 
 
 def _digest(path: str) -> bytes | None:

@@ -19,6 +19,7 @@ from ._objects import ObjectCache, main_namespace
 from ._records import RecordSocket, record
 from ._results import ResultPickler, describe_exception
 from ._sources import ImportedSources
+from ._unfinished import UnfinishedWork
 
 _PLAIN_TYPES = (type(None), bool, int, float, str, bytes)
 
@@ -40,6 +41,7 @@ class Worker:
         self._unsent = bytearray()
         self._generation = 0
         self._sources = ImportedSources()
+        self._unfinished = UnfinishedWork()
         Worker.current = self
 
     @property
@@ -63,11 +65,16 @@ class Worker:
         while not is_last:
             payload = self._link.receive(records.CALL)
             started = time.perf_counter()
+            generation = self._generation
             if payload[:1] in (records.NEEDS_FILES, records.HAS_FILES):
                 self._on_generation(*records.GENERATION.unpack_from(payload))
                 del payload[: records.GENERATION.size]
             ending = self._run(payload)
             self._sources.update()
+            if self._generation != generation:
+                self._note_old_code()
+            for note in self._unfinished.take_notes():
+                self._note(note)
             n_calls += 1
             is_last = ending == records.NOT_INITIALIZED or n_calls == self._setup["calls_max"]
             for output in (sys.__stdout__, sys.__stderr__):
@@ -91,15 +98,18 @@ class Worker:
             return
         self._generation = generation
         importlib.invalidate_caches()
-        notes = [
-            f"{os.path.basename(path)} has changed, but the workers that have imported it keep the old code; "
-            "create a new Executor"
-            for path in self._sources.changed()
-        ]
         if state == records.NEEDS_FILES and self._settings["copy"]:
-            notes.append(f"the workers on {os.uname().nodename} do not get your changed files; upgrade that agent")
-        for note in notes:
-            self._link.send(record(records.NOTE, note.encode(errors="replace")))
+            self._note(f"the workers on {os.uname().nodename} do not get your changed files; upgrade that agent")
+
+    def _note_old_code(self) -> None:
+        for path in self._sources.changed():
+            self._note(
+                f"{os.path.basename(path)} has changed, but the workers that have imported it keep the old code; "
+                "create a new Executor"
+            )
+
+    def _note(self, text: str) -> None:
+        self._link.send(record(records.NOTE, text.encode(errors="replace")))
 
     def _run(self, payload: bytearray) -> int:
         failure, namespace = records.NOT_INITIALIZED, main_namespace()
@@ -132,7 +142,7 @@ class Worker:
         is_shared = self._settings["has_own_packages"] and not self._settings["copy"]
         is_unsent = not is_shared and "ALLOT_MAP_PROJECT_START" not in os.environ
         if self._setup["project"] and (is_unsent or self._settings["copy"] and self._setup["has_omissions"]):
-            self._link.send(record(records.NOTE, self._setup["project"].encode()))
+            self._note(self._setup["project"])
         paths = self._setup["paths" if self._settings["has_own_packages"] else "source_paths"]
         sys.path[1:1] = [self._local_path(path) for path in paths]
         initializer, args = self._objects.load(self._setup["initializer"])

@@ -58,9 +58,9 @@ impl Downloads {
         (number, is_success): (u64, bool),
         is_whole: bool,
     ) -> anyhow::Result<ResultBody> {
-        let (rest, notes) = self.files.extract(body, (number, is_success), is_whole)?;
+        let rest = self.files.extract(body, (number, is_success), is_whole);
         self.notes
-            .extend(notes.into_iter().filter_map(|note| match note {
+            .extend(self.files.notes.drain(..).filter_map(|note| match note {
                 ResultNote::Conflict(path, other)
                 | ResultNote::Hidden(path, other)
                 | ResultNote::Directory(path, other)
@@ -71,10 +71,12 @@ impl Downloads {
                 ResultNote::NotDeleted(path) => Some(DownloadNote::NotDeleted(path)),
                 ResultNote::Skipped(path, _) => Some(DownloadNote::Skipped(path)),
                 ResultNote::Replaced { .. }
+                | ResultNote::Restored(_)
+                | ResultNote::Unlinked(_)
                 | ResultNote::MadeTwice(_)
                 | ResultNote::Remark(_)
                 | ResultNote::More(_) => None,
             }));
-        Ok(rest)
+        rest
     }
 }

@@ -298,10 +298,10 @@ impl ReturnedFiles {
                 .project
                 .on_delivered(written.unwrap_or_default());
         }
-        for note in extracted?.1 {
+        for note in self.files.notes.drain(..) {
             record::put(out, record::NOTE, note.to_string().as_bytes());
         }
-        Ok(())
+        extracted.map(drop)
     }
 
     fn reply(&self, request: &FilesRequest, out: &mut BytesMut) -> Bytes {

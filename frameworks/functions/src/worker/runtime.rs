@@ -6,7 +6,6 @@ use std::ffi::OsStr;
 use std::io::{self, PipeWriter};
 use std::net::Ipv4Addr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
@@ -14,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_framework_sdk::runtime::now;
-use allotment_projects::internal::written_inodes;
+use allotment_projects::internal::{written_file_below, written_inodes};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
@@ -67,22 +66,8 @@ impl RuntimeProcessGroup {
         written_inodes(self.id.as_raw().unsigned_abs())
     }
 
-    /// A file below `top` that the first process has open only for writing. Databases also read
-    /// theirs, and flush them at each commit.
     pub(super) fn written_file_below(&self, top: &Path) -> Option<PathBuf> {
-        let descriptors = std::fs::read_dir(format!("/proc/{}/fd", self.id)).ok()?;
-        (descriptors.flatten())
-            .filter(|link| link.metadata().is_ok_and(|it| it.mode() & 0o600 == 0o200))
-            .find_map(|link| {
-                Some(
-                    link.path()
-                        .read_link()
-                        .ok()?
-                        .strip_prefix(top)
-                        .ok()?
-                        .to_owned(),
-                )
-            })
+        written_file_below(self.id.as_raw().unsigned_abs(), top)
     }
 
     /// The files below `top` that its first process has as shared, writable memory maps.

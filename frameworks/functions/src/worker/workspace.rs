@@ -139,6 +139,15 @@ impl Workspace {
         (self.tree).repeat_while_open((&root, open), path, version, data)
     }
 
+    /// Takes a version of the caller's if it differs only in its mode or time, and returns whether it does.
+    pub(super) fn receive_attributes(
+        &mut self,
+        path: &[u8],
+        version: &FileVersion,
+    ) -> io::Result<bool> {
+        (self.tree).repeat_attributes(&File::open(&self.directory)?, path, version)
+    }
+
     /// What a process has changed since the last time. The first time, that is everything. While it
     /// `is_running`, the files that it has open for writing wait for a later time.
     pub(super) fn keep_changes(
@@ -440,6 +449,8 @@ impl Workspace {
                     mode: change.mode,
                     contents: change.target.clone().into(),
                     modified_ns: Some(change.modified_ns),
+                    base_mode: change.base_mode,
+                    is_linked: change.is_linked.then_some(true),
                     base: match change.base.clone() {
                         None if change.mode != 0 => self.base(&change.path)?,
                         base => base,

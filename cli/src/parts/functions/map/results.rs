@@ -161,9 +161,9 @@ impl MapResults {
         let failure = self.failure(&outcome);
         if !self.printer.is_function {
             let end = (item.number, failure.is_none());
-            let (rest, notes) = self.files.extract(body, end, !outcome.is_error)?;
-            notes.iter().for_each(|note| self.notes.add(note));
-            body = rest;
+            let rest = self.files.extract(body, end, !outcome.is_error);
+            (self.files.notes.drain(..)).for_each(|note| self.notes.add(&note));
+            body = rest?;
         } else if outcome.is_error {
             body = ResultBody::default();
             body.push(outcome.payload.clone());

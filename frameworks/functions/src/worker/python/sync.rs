@@ -128,12 +128,11 @@ impl PythonProcess {
         let differs = |change: &ChangedFile| {
             let path = Path::new(OsStr::from_bytes(&change.path));
             let own = self.copy.as_ref().and_then(|it| it.version(&change.path));
-            // The umask of the caller decides the permissions of a delivered file.
             let is_same = |own: &FileVersion| {
                 let is_touched = own.mode & S_IFMT == S_IFREG
-                    && change.modified_ns > own.modified_ns.saturating_add(TIME_SHIFT_NS);
+                    && change.modified_ns.abs_diff(own.modified_ns) > TIME_SHIFT_NS.unsigned_abs();
                 !is_touched
-                    && (own.mode ^ change.mode) & (S_IFMT | 0o100) == 0
+                    && (own.mode ^ change.mode) & (S_IFMT | 0o777) == 0
                     && own.contents.as_ref() == Some(&change.contents)
             };
             enclosed(path).is_some_and(|it| it == path) && !own.is_some_and(is_same)
@@ -162,6 +161,17 @@ impl PythonProcess {
         }
         let (mut draft, open) = (copy.scratch_file()?, self.group.written_inodes());
         for (change, kept) in changes.into_iter().zip(kept) {
+            let version = FileVersion {
+                mode: change.mode,
+                len: change.len,
+                modified_ns: change.modified_ns,
+                contents: Some(change.contents),
+            };
+            if let Some(copy) = self.copy.as_mut().filter(|_| !kept.contains(&false))
+                && copy.receive_attributes(&change.path, &version)?
+            {
+                continue;
+            }
             draft.set_len(0).and_then(|()| draft.rewind())?;
             for (offset, is_kept) in (0..).map(|n| n * CHUNK_LEN).zip(kept) {
                 let chunk = if is_kept {
@@ -175,12 +185,6 @@ impl PythonProcess {
                 draft.write_all(&chunk)?;
             }
             draft.rewind()?;
-            let version = FileVersion {
-                mode: change.mode,
-                len: change.len,
-                modified_ns: change.modified_ns,
-                contents: Some(change.contents),
-            };
             if let Some(copy) = &mut self.copy {
                 copy.receive(&open, &change.path, version, &mut draft)?;
             }

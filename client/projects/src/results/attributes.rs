@@ -1,0 +1,73 @@
+//! Gives a result its mode and its time.
+
+use std::fs::File;
+use std::io;
+use std::sync::LazyLock;
+
+use rustix::fs::FileType;
+
+use crate::archive::ResultHeader;
+use crate::files::{self, FileStamp};
+
+/// A task's umask removes these permissions, so a command has asked for them explicitly.
+const TASK_UMASK: u32 = 0o022;
+
+/// The system call cannot read it without changing it for all threads.
+static UMASK: LazyLock<u32> = LazyLock::new(|| {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let text = status.lines().find_map(|it| it.strip_prefix("Umask:"));
+    (text.and_then(|it| u32::from_str_radix(it.trim(), 8).ok())).unwrap_or(TASK_UMASK)
+});
+
+/// Applies a command's change from `base` to `mode` to the user's `own` mode. The user's `umask`
+/// limits what it adds, because the command may only have created the file again.
+fn merged_mode(mode: u32, base: Option<u32>, own: Option<u32>, umask: u32) -> u32 {
+    let base = base.or(own).unwrap_or(0);
+    let umask = if mode & TASK_UMASK == 0 { umask } else { 0 };
+    let (removed, added) = (base & !mode, mode & !base & !umask);
+    (own.unwrap_or(base) & !removed | added) & 0o777
+}
+
+/// `own` is the mode of the user's version. Otherwise the file was created with the command's mode.
+pub(super) fn set_mode(file: &File, header: &ResultHeader, own: Option<u32>) -> io::Result<()> {
+    let is_directory = FileType::from_raw_mode(header.mode).is_dir();
+    let needed = if is_directory { 0o700 } else { 0o400 };
+    let (mode, base) = (header.mode | needed, header.base_mode);
+    // The creation has applied the umask, or a default ACL in its place.
+    let is_right = own.or(base).is_none() && mode & (0o200 | TASK_UMASK) == 0o200;
+    if !is_right {
+        // A directory's setgid bit gives its files their group.
+        let kept = FileStamp::of(file)?.mode & if is_directory { 0o3000 } else { 0 };
+        let mode = merged_mode(mode, base, own, *UMASK) | kept;
+        let _has_no_modes = rustix::fs::fchmod(file, rustix::fs::Mode::from_raw_mode(mode));
+    }
+    Ok(())
+}
+
+/// Programs look for their newest file. The agent's clock may be ahead, so no time is moved forward.
+pub(super) fn set_time(file: &File, modified_ns: i64) -> io::Result<()> {
+    match modified_ns < FileStamp::of(file)?.modified_ns {
+        true => files::set_time(file, modified_ns),
+        false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_changes_of_a_mode_apply_and_a_private_file_stays_private() {
+        for (mode, base, own, umask, expected) in [
+            (0o644, Some(0o644), Some(0o600), 0o022, 0o600),
+            (0o755, Some(0o644), Some(0o664), 0o022, 0o775),
+            (0o644, Some(0o600), Some(0o600), 0o077, 0o600),
+            (0o664, Some(0o600), Some(0o600), 0o077, 0o664),
+            (0o664, Some(0o664), None, 0o077, 0o664),
+            (0o755, None, Some(0o644), 0o022, 0o755),
+            (0o444, None, None, 0o027, 0o440),
+        ] {
+            assert_eq!(merged_mode(mode, base, own, umask), expected, "{mode:o}");
+        }
+    }
+}
