@@ -146,6 +146,9 @@ async fn try_run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<u8> {
     let words = request.is_some().then(|| args.command.clone());
     let (mut task, ports) = task::read(args)?;
     let mut project = project::send(ctx, request).await?;
+    if !interactive {
+        project::note_unread_input();
+    }
     task.env
         .extend(project_flags.python_variable(project.as_ref(), image.as_deref())?);
     if let Some(SentProject { grant, .. }) = &mut project {

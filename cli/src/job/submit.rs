@@ -203,17 +203,19 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
     if role.is_some() || job_options::has_any(&cluster.template) {
         check_queue(ctx, role).await?;
     }
-    let mut sent = None;
+    let (mut sent, may_have_project) = (None, request.is_some());
     if args.dry_run {
         request.as_ref().map(project::choose).transpose()?;
     } else {
         sent = project::send(ctx, request).await?;
+        project::note_unread_input();
         job.env.extend(
             flags
                 .project
                 .python_variable(sent.as_ref(), job.image.as_deref())?,
         );
     }
+    let lacks_project = may_have_project && sent.is_none();
     if let Some(sent) = sent {
         let submitted_ns = (args.schedule.schedule.as_ref()).map_or(sent.submitted_ns, |_| 0);
         let project = JobProject::new(sent.snapshot.manifest.id(), submitted_ns, sent.grant.start);
@@ -241,6 +243,9 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
             .then_some(SubmissionWait::Quiet(WhenHeld::Fail))
     };
     let code = report_submitted(ctx, &accepted, wait).await;
+    if lacks_project && !matches!(code, Ok(ExitCode::SUCCESS)) {
+        project::absolute_path_note(&named).inspect(|it| output::note(it));
+    }
     // A wait looks for notes only around the current directory.
     let unseen = (job.directory.iter()).filter(|it| code.is_err() || !directory.starts_with(it));
     for (root, submitted) in unseen.zip(&accepted) {

@@ -6,9 +6,11 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use allotment_batch::internal::client::projects::upload;
+use allotment_batch::internal::client::Connect as _;
+use allotment_batch::internal::client::fetch::waiting_for;
+use allotment_batch::internal::client::projects::{upload, upload_over};
 use allotment_projects::choice::{ProjectChoice, ProjectRequest};
-use allotment_projects::command::NamedPaths;
+use allotment_projects::command::{NamedPaths, mentioned};
 use allotment_projects::format_size;
 use allotment_projects::internal::{followed_links, lacks_results, origin_of};
 use allotment_projects::omission::OmissionCause;
@@ -130,10 +132,40 @@ pub(crate) fn note_if_unnamed(request: &ProjectRequest, words: &[impl AsRef<[u8]
         && (words.iter().any(|it| matches!(it.as_ref(), b"." | b"./"))
             || PROJECT_MARKERS.iter().any(has_marker))
     {
+        output::note(match request.has_own_files {
+            true => {
+                "this directory is not sent, except for the inputs; if the command needs more of it, pass `--project .`"
+            }
+            false => {
+                "this directory is not sent, because the command names none of its files; pass `--project .` or --no-project"
+            }
+        });
+    }
+}
+
+/// Tells the user if a file or a pipe waits on stdin, which the command will not get. A shell loop
+/// or a script that reads a file itself has passed its start.
+pub(crate) fn note_unread_input() {
+    let stdin = std::io::stdin();
+    if !stdin.is_terminal()
+        && rustix::io::ioctl_fionread(&stdin).is_ok_and(|it| it > 0)
+        && !rustix::fs::tell(&stdin).is_ok_and(|it| it > 0)
+    {
         output::note(
-            "this directory is not sent, because the command names none of its files; pass `--project .` or --no-project",
+            "the command does not get this standard input; put it into a file, and use sh -c 'COMMAND < FILE'",
         );
     }
+}
+
+/// A possible cause of the failure of a command without a project.
+pub(crate) fn absolute_path_note(words: &[impl AsRef<[u8]>]) -> Option<String> {
+    let current = (std::env::current_dir().ok()).filter(|it| it.parent().is_some())?;
+    let words = Vec::from_iter(words.iter().map(|it| it.as_ref().to_owned()));
+    let mut texts = mentioned(&words).into_iter().flat_map(String::from_utf8);
+    let path = texts.find(|it| Path::new(it).starts_with(&current) && Path::new(it).is_file())?;
+    Some(format!(
+        "{path} was not sent, because its path is absolute; if the agent lacks it, pass `--project .`"
+    ))
 }
 
 /// A directory among the user's caches. It may not exist yet.
@@ -234,9 +266,15 @@ async fn send_once(
             progress.show(&format!("sending the project: {}", format_size(len)));
         }
     };
-    let grant = upload(ctx, &snapshot, &mut on_progress).await;
+    let mut batch = ctx.connect_for_retries().await?;
+    let grant = upload_over(ctx, &mut batch, &snapshot, &mut on_progress).await;
     progress.finish();
     let mut grant = grant?;
+    if let Some(cluster) = waiting_for(&mut batch, &snapshot.root).await {
+        output::note(&format!(
+            "the files of the earlier job {cluster} have not come back, so this command lacks them; `allot job fetch {cluster}` gets them"
+        ));
+    }
     grant.start = start.to_string_lossy().into_owned();
     output::status_line(&output::sanitize(&summary(&snapshot, sent_len)));
     Ok(Some(SentProject {

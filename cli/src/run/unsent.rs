@@ -1,10 +1,9 @@
 //! Says what a run has missed because no project went with it.
 
-use std::path::Path;
-
 use allotment_framework_sdk::Update;
 use allotment_framework_sdk::api::TaskState;
-use allotment_projects::command::mentioned;
+
+use crate::queue::project::absolute_path_note;
 
 /// The notes for a command with these words that has ended.
 pub(super) fn notes(words: &[String], update: &Update) -> Vec<String> {
@@ -32,21 +31,8 @@ pub(super) fn notes(words: &[String], update: &Update) -> Vec<String> {
             "the command wrote {name}{others}, but nothing comes back without a project; pass `--project .`"
         ));
     }
-    if update.state == TaskState::TaskFailed
-        && let Some(path) = absolute_file_here(words)
-    {
-        notes.push(format!(
-            "{path} was not sent, because its path is absolute; if the agent lacks it, pass `--project .`"
-        ));
+    if update.state == TaskState::TaskFailed {
+        notes.extend(absolute_path_note(words));
     }
     notes
-}
-
-fn absolute_file_here(words: &[String]) -> Option<String> {
-    let current = std::env::current_dir()
-        .ok()
-        .filter(|it| it.parent().is_some())?;
-    let words = Vec::from_iter(words.iter().map(|it| it.clone().into_bytes()));
-    let mut texts = mentioned(&words).into_iter().flat_map(String::from_utf8);
-    texts.find(|it| Path::new(it).starts_with(&current) && Path::new(it).is_file())
 }

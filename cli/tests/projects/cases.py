@@ -121,3 +121,5 @@ class Case:
             kind, named = rng.choice([None] * 4 + ["hold", "remove", "fetch"]), rng.choice([None] * 3 + [steps[0][2]])
             yield Stage(steps, *edits, kind if kind in interruptions else None, named)
         yield from self.attribute_stages()
+        verb, path, kind = rng.choice(["rewrite", "rewrite", "stash"]), rng.choice(FILES), rng.choice(["hold", "remove"])
+        yield Stage([[verb, "relative", path]], [path], [], kind if kind in interruptions else None, path)

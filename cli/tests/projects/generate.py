@@ -17,7 +17,7 @@ from pathlib import Path
 
 from cases import STATE, Case
 from doors import DOORS, Local, wait_for
-from program import attributes
+from program import ARCHIVES, attributes
 
 PYTHON_CLIENT = Path(__file__).parents[3] / "client/python/src"
 
@@ -124,12 +124,13 @@ class Comparison:
         kept, local_lines = lines_of(after), [lines_of(it) for it in locals_]
         for line, path in lines_of(edited).items():
             was_seen = sizes_seen is None or len(edited[path]) in sizes_seen
-            may_go = was_seen and any(line not in it for it in local_lines)
+            # An interruption destroys this locally too, but there only the user causes one.
+            may_go = was_seen and steps[0][0] != "rewrite" and any(line not in it for it in local_lines)
             self.require(line in kept or may_go, "a user's file is lost", path)
         for path in self.case.protected:
             path = str((self.case.top / path).resolve().relative_to(self.base))
             self.require(after.get(path) == before.get(path), "a protected file has changed", path)
-        archived = {Path(path).name: path for verb, _, path in steps if verb in ("rotate", "truncate")}
+        archived = {Path(path).name: path for verb, _, path in steps if verb in ARCHIVES}
         for path in set().union(*locals_, edited):
             changed = {it.get(path) for it in locals_} - {edited.get(path)}
             is_local = (changed or {edited.get(path)}) == {after.get(path)}

@@ -8,7 +8,10 @@ import signal
 import sqlite3
 import sys
 import time
+import types
 from pathlib import Path
+
+ARCHIVES = {"rotate": "../archive", "truncate": "../.archive", "stash": "../.cache/archive"}
 
 
 def place(base, path, home):
@@ -50,6 +53,13 @@ def insert(path, databases):
     return databases[-1].execute("select count(*) from t").fetchone()[0]
 
 
+def rewrite(path, databases):
+    """The file is empty until the program ends."""
+    text = path.read_text()
+    path.write_text("")
+    databases.append(types.SimpleNamespace(close=lambda: path.write_text(text + "checked\n")))
+
+
 def attributes(path):
     """The mode, and a file's time if somebody has set it."""
     status = path.stat()
@@ -70,7 +80,7 @@ def change_attribute(verb, path, n):
 
 
 def perform(verb, path, text, replaced, written, databases):
-    if change := {"checkpoint": checkpoint, "reshape": reshape, "insert": insert}.get(verb):
+    if change := {"checkpoint": checkpoint, "reshape": reshape, "insert": insert, "rewrite": rewrite}.get(verb):
         return change(path, databases)
     if verb in ("chmod", "date", "link", "seal"):
         return change_attribute(verb, path, int(text.split(".")[-1]))
@@ -88,10 +98,10 @@ def perform(verb, path, text, replaced, written, databases):
     # The size tells whether this is the user's version. Reading it would be a step of its own.
     replaced.append(path.stat().st_size if path.is_file() else None)
     written.add(path)
-    if verb in ("rotate", "truncate") and path.exists():
-        archive = Path("../archive" if verb == "rotate" else "../.archive")
-        archive.mkdir(exist_ok=True)
-        (shutil.move if verb == "rotate" else shutil.copy)(path, archive / path.name)
+    if verb in ARCHIVES and path.exists():
+        archive = Path(ARCHIVES[verb])
+        archive.mkdir(parents=True, exist_ok=True)
+        (shutil.copy if verb == "truncate" else shutil.move)(path, archive / path.name)
     if verb == "rename":
         draft = path.with_name(path.name + ".new")
         draft.write_text(text)

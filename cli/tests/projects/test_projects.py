@@ -164,11 +164,18 @@ class Commands(Cluster):
     def test_a_run_without_a_project_says_what_it_has_missed(self):
         self.write("go.sh", "true")
         self.assertIn("the command wrote made, but nothing comes back", self.sh("allot run -- touch made")[1])
-        self.assertIn(f"{self.top}/go.sh was not sent", self.sh("! allot run -- sh $PWD/go.sh")[1])
+        for command in ["run -- sh", "job run --wait -- sh", "map sh :::"]:
+            self.assertIn(f"{self.top}/go.sh was not sent", self.sh(f"! allot {command} $PWD/go.sh")[1])
         self.assertEqual(self.sh("allot run -- true; allot run --no-project -- touch made")[1], "")
         self.assertIn("this directory is not sent", self.sh("allot run -- ls .")[1])
         _, said = self.sh("touch Makefile; allot run -- ls; allot job run --wait -- ls; allot map ls ::: .; allot run --no-project -- ls")
         self.assertEqual(said.count("this directory is not sent"), 3, said)
+
+    def test_a_project_that_was_moved_is_named(self):
+        self.write("go.sh", "echo 1 > out")
+        printed, said = self.sh("id=$(submit -- sh go.sh); mv ../study ../moved; allot job wait $id >&2; cat ../study/out")
+        self.assertEqual(printed, "1\n")
+        self.assertIn(f"the project {self.top} had been moved or deleted", said)
 
     def test_results_keep_their_times_and_their_links_lead_into_the_project(self):
         self.write("go.sh", "mkdir d; touch -d @1000000000.5 d/a; ln -s $MESOS_SANDBOX/project/d/a d/b")
@@ -217,6 +224,31 @@ class Commands(Cluster):
             cat log .allot-replaced/*/log*""")
         self.assertEqual(printed, "mine\n")
         self.assertIn(f"{self.home}/log does not come back", said)
+        self.assertIn("started again with the files of an interrupted run", said)
+
+    def test_a_file_that_is_half_written_at_a_kill_for_memory_is_kept(self):
+        self.write("go.py", "open('table', 'w'); b'x' * (400 << 20)")
+        for command in ["run", "job run --wait"]:
+            printed, said = self.sh(f"echo mine > table; ! allot {command} -- python3 go.py >&2; cat .allot-replaced/*/*; rm -r .allot-replaced")
+            self.assertEqual(printed, "mine\n")
+            self.assertIn("killed for a limit, so a file that it was writing is incomplete", said)
+        self.assertIn("files of unfinished commands do not come back", self.sh("! allot map --mem 64 python3 go.py ::: 1")[1])
+
+    def test_a_command_hears_that_it_lacks_the_results_of_a_job_and_its_standard_input(self):
+        self.write("go.sh", "touch out")
+        _, said = self.sh("""id=$(submit -- sh go.sh); soon "allot job history | grep -F $id.0"
+            allot run -- sh go.sh < go.sh; allot job fetch $id; allot run -- sh go.sh < /dev/null; seq 3 | allot job run -- cat go.sh""")
+        self.assertEqual((said.count("the files of the earlier job"), said.count("does not get this standard input")), (1, 2), said)
+
+    def test_an_edit_that_make_would_miss_has_a_note(self):
+        self.write("Makefile", "")
+        self.write("go.sh", "touch $1.reached; until [ -e $1 ]; do sleep 0.1; done; cp in out")
+        for n, command in enumerate(["run --", "job run --wait --", "map"]):
+            gate = f"{'::: ' * (command == 'map')}$WORK/edit{n}"
+            printed, _ = self.sh(f"""echo 1 > in; allot {command} sh go.sh {gate} > said.txt 2>&1 &
+                soon "ls $WORK/edit{n}.reached"; echo 2 > in; sleep 0.05; touch $WORK/edit{n}; wait; cat said.txt
+                allot {command} sh go.sh {gate} > said.txt 2>&1; cat said.txt""")
+            self.assertEqual((printed.count("in has changed since"), printed.count("has changed since")), (1, 1), printed)
 
     def test_a_fetched_file_goes_if_an_interrupted_run_has_deleted_it(self):
         self.write("go.sh", """if [ ! -e second ]; then trap 'rm brief; touch second; exit 1' TERM
@@ -589,6 +621,39 @@ class Executor(Cluster):
                 print(pool.submit(os.system, "[ in -nt out ]").result())
             """)
         self.assertEqual(printed, "0\n")
+
+    def test_a_call_sees_the_callers_memory_map_and_database_and_what_stays_after_a_deletion(self):
+        printed, said = self.python("""
+            import contextlib, logging, mmap, sqlite3
+            def read():
+                with contextlib.closing(sqlite3.connect("r.db")) as db:
+                    return sum(Path("counts").read_bytes()), *db.execute("select count(*) from t").fetchone()
+            logging.basicConfig(filename="../run.log")
+            Path("counts").write_bytes(bytes(4))
+            with Executor(1, cpus=0.1, mem=256) as pool, open("counts", "r+b") as file:
+                mapped, own = mmap.mmap(file.fileno(), 0), sqlite3.connect("r.db")
+                own.executescript("pragma journal_mode=wal; create table t(x)")
+                for n in range(3):
+                    mapped[n] = 1
+                    own.executescript("insert into t values(1)")
+                    print(*pool.submit(read).result(), *pool.submit(read).result())
+                pool.submit(os.remove, "main.py").result()
+                print(pool.submit(os.path.exists, "main.py").result())
+            """)
+        self.assertEqual(printed, "1 1 1 1\n2 2 2 2\n3 3 3 3\nTrue\n")
+        self.assertIn("deleted its copy of main.py", said)
+
+    def test_workers_start_in_the_directory_of_the_first_call(self):
+        for directory, expected in [("new", "mine theirs\n"), ("../other", "mine\n")]:
+            printed, said = self.python(f"""
+                Path("out").write_text("mine")
+                with Executor(1, cpus=0.1, mem=128) as pool:
+                    os.mkdir("{directory}")
+                    os.chdir("{directory}")
+                    pool.submit(Path("out").write_text, "theirs").result()
+                print(*(it.read_text() for it in (Path(__file__).with_name("out"), Path("out")) if it.exists()))
+                """)
+            self.assertEqual((printed, "which was not sent" in said), (expected, directory != "new"))
 
     def test_the_other_version_of_a_conflict_has_one_note(self):
         self.write(".gitignore", "out*\n")

@@ -7,6 +7,8 @@ use allotment_files::internal::{Draft, FileMode};
 
 use crate::archive::{self, ResultHeader};
 use crate::checkout::Checkout;
+use crate::files::FileStamp;
+use crate::resume::{INTERRUPTED_FILE, INTERRUPTED_REMARK};
 use crate::returned::ReturnedPaths;
 use crate::task::RESULTS_FILE;
 use crate::tracked::{WHOLE, open_result};
@@ -22,9 +24,15 @@ pub fn write_results(
     checkout: &mut Checkout,
     root: &File,
     sandbox: &File,
-    remarks: Vec<String>,
+    mut remarks: Vec<String>,
 ) -> io::Result<bool> {
-    let changes = checkout.changes(root, remarks, &ReturnedPaths::read(sandbox))?;
+    let mut changes = checkout.changes(root, &ReturnedPaths::read(sandbox))?;
+    if changes.iter().any(|it| it.mode != 0)
+        && FileStamp::at(sandbox, INTERRUPTED_FILE.as_bytes())?.is_some()
+    {
+        remarks.insert(0, INTERRUPTED_REMARK.to_owned());
+    }
+    changes.splice(..0, remarks.into_iter().map(ResultHeader::remark));
     if changes.is_empty() {
         return Ok(false);
     }
@@ -44,7 +52,7 @@ pub fn stream_results(
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let returned = ReturnedPaths::read(sandbox);
-    let mut changes = checkout.changes(root, Vec::new(), &returned)?;
+    let mut changes = checkout.changes(root, &returned)?;
     // It is not known yet whether everything comes back. The remark keeps what these files replace.
     if changes.iter().any(|it| it.mode != 0 && it.base.is_some()) {
         changes.insert(0, ResultHeader::remark(UNFINISHED_REMARK.to_owned()));
@@ -74,19 +82,10 @@ pub fn verify(checkout: &mut Checkout, root: &File) -> io::Result<usize> {
 }
 
 impl Checkout {
-    /// The entries of its archive, with `remarks` for the user.
-    fn changes(
-        &mut self,
-        root: &File,
-        remarks: Vec<String>,
-        returned: &ReturnedPaths,
-    ) -> io::Result<Vec<ResultHeader>> {
+    /// The entries of its archive.
+    fn changes(&mut self, root: &File, returned: &ReturnedPaths) -> io::Result<Vec<ResultHeader>> {
         let mut changes = self.tree().changes(root, &[WHOLE])?;
         returned.undo(root, self.manifest(), &mut changes);
-        Ok(remarks
-            .into_iter()
-            .map(ResultHeader::remark)
-            .chain(changes)
-            .collect())
+        Ok(changes)
     }
 }

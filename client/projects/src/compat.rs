@@ -88,6 +88,7 @@ pub(crate) mod delivery {
             ResultNote::Skipped(path, cause) => Some(DeliveryNote::Skipped(path, cause)),
             ResultNote::More(n) => Some(DeliveryNote::More(n)),
             ResultNote::Replaced { .. }
+            | ResultNote::Edited(_)
             | ResultNote::Restored(_)
             | ResultNote::Unlinked(_)
             | ResultNote::MadeTwice(_)

@@ -66,12 +66,12 @@ pub mod internal {
     pub use crate::live::LiveProject;
     pub use crate::named_files::{ENTRY_LEN, NamedFile, NamedFiles, followed_links};
     pub use crate::notes::{ResultNote, ResultReport};
-    pub use crate::open_files::{written_file_below, written_inodes};
+    pub use crate::open_files::{written_file_below, written_inodes, written_maps_below};
     pub use crate::origin::{DirectoryIdentity, ProjectOrigin, boot_id};
     pub use crate::place::{PLACE_FILE, ProjectPlace, origin_of};
     pub use crate::result_mark::{mark_result, result_origin};
     pub use crate::results::{ResultDelivery, ResultDirectory};
-    pub use crate::resume::{RESUMED_FILE, resume};
+    pub use crate::resume::{INTERRUPTED_FILE, RESUMED_FILE, resume};
     pub use crate::size::lacks_results;
     pub use crate::tracked::{
         FileVersion, TIME_SHIFT_NS, TrackedTree, WHOLE, contents_of, open_result,

@@ -13,6 +13,7 @@ use crate::files::{self, FileStamp, as_path};
 use crate::ignore_files::{IgnoreFiles, is_ignore_file};
 use crate::manifest::PLACEHOLDER;
 use crate::omission::{self, OmissionCause};
+use crate::open_files::{may_have_maps_below, written_maps_below};
 use crate::selection::{ListedRules, ProjectError, Selection};
 use crate::snapshot::{Snapshot, read_entry};
 use crate::tracked::{FileVersion, WHOLE};
@@ -21,6 +22,9 @@ use crate::{ENTRIES_MAX, PROJECT_LEN_MAX};
 
 /// How many changed paths are named as left out. The caller's own log is often one of them.
 const LEFT_OUT_MAX: usize = 5;
+
+/// A larger memory map is read again only if its time has changed, as it does after a flush.
+const COMPARED_MAP_LEN_MAX: u64 = 16 << 20;
 
 /// A path that the workers have, or had.
 #[derive(Debug, Default)]
@@ -48,6 +52,9 @@ pub struct LiveProject {
     /// Without one, everything is listed each time.
     watcher: Option<DirectoryWatcher>,
     touched: BTreeSet<PathBuf>,
+    /// The process that submits the calls, and the files that it can write through a memory map.
+    caller: u32,
+    mapped: BTreeSet<PathBuf>,
     /// The results that are not in the log yet. After a conflict, a worker has another version.
     delivered: BTreeSet<PathBuf>,
     generation: u64,
@@ -59,7 +66,7 @@ pub struct LiveProject {
 
 impl LiveProject {
     /// `named` is what the snapshot's command has named.
-    pub fn new(snapshot: &Snapshot, named: BTreeSet<PathBuf>) -> Self {
+    pub fn new(snapshot: &Snapshot, named: BTreeSet<PathBuf>, caller: u32) -> Self {
         let (manifest, mut selection) = (&snapshot.manifest, Selection::empty(&snapshot.root));
         selection.is_whole = manifest.origin().is_some_and(|it| it.is_whole);
         let entries = manifest.entries.iter().filter(|it| it.path != PLACEHOLDER);
@@ -80,6 +87,8 @@ impl LiveProject {
             log: BTreeMap::new(),
             watcher: DirectoryWatcher::new(),
             touched: [PathBuf::new()].into(),
+            caller,
+            mapped: BTreeSet::new(),
             delivered: BTreeSet::new(),
             generation: 0,
             has_news: false,
@@ -87,6 +96,7 @@ impl LiveProject {
             has_reached_limit: false,
             notes: Vec::new(),
         };
+        (project.watcher.iter_mut()).for_each(|it| it.has_opened = Some(true));
         project.watch(WHOLE);
         project.update();
         project.has_news = !project.log.is_empty();
@@ -95,6 +105,32 @@ impl LiveProject {
 
     /// A number that grows if anything has changed since the last call.
     pub fn observe(&mut self) -> u64 {
+        self.take_events();
+        self.touch_maps();
+        self.generation += u64::from(std::mem::take(&mut self.has_news));
+        self.generation
+    }
+
+    /// A write through a memory map has no event.
+    fn touch_maps(&mut self) {
+        let root = &self.selection.root;
+        if (self.watcher.as_mut()).is_none_or(DirectoryWatcher::take_opened) {
+            self.mapped = match may_have_maps_below(self.caller, root) {
+                true => written_maps_below(self.caller, root),
+                false => BTreeSet::new(),
+            };
+        }
+        for path in &self.mapped {
+            let known = self.entries.get(path.as_os_str().as_bytes());
+            let stamp = rustix::fs::stat(root.join(path)).ok().map(FileStamp::from);
+            if known.is_some_and(|it| it.version.len <= COMPARED_MAP_LEN_MAX || it.stamp != stamp) {
+                self.has_news = true;
+                self.touched.insert(path.clone());
+            }
+        }
+    }
+
+    fn take_events(&mut self) {
         let touched = (self.watcher.as_mut())
             .map_or_else(|| vec![PathBuf::new()], DirectoryWatcher::take_touched);
         for path in touched {
@@ -103,8 +139,6 @@ impl LiveProject {
                 self.touched.insert(path);
             }
         }
-        self.generation += u64::from(std::mem::take(&mut self.has_news));
-        self.generation
     }
 
     /// Notes the paths that a call has written. Later calls get them even if they are ignored.
@@ -117,7 +151,7 @@ impl LiveProject {
 
     /// What has changed after a position of the log, each with its own position.
     pub fn changes(&mut self, after: u64) -> impl Iterator<Item = (u64, &[u8], &FileVersion)> {
-        self.observe();
+        self.take_events();
         self.update();
         let logged = self.log.range(after.saturating_add(1)..);
         logged.filter_map(|(at, path)| Some((*at, &path[..], &self.entries.get(path)?.version)))

@@ -37,9 +37,11 @@ pub enum ResultNote {
     MadeTwice(PathBuf),
     #[error("{} was deleted or renamed here after the command got it, and comes back with the command's changes", .0.display())]
     Restored(PathBuf),
+    #[error("{} has changed since the submission, but the results are newer; if it is an input, touch it, or make will take them as up to date", .0.display())]
+    Edited(PathBuf),
     #[error("{} was a hard link, but arrives as a separate file; its other names do not change with it", .0.display())]
     Unlinked(PathBuf),
-    #[error("the command deleted its copy of {}, and yours stays", .0.display())]
+    #[error("the command deleted its copy of {}, and yours stays; later commands get it again, unless you delete it", .0.display())]
     NotDeleted(PathBuf),
     #[error("{} does not come back ({})", .0.display(), .1)]
     Skipped(PathBuf, String),

@@ -1,7 +1,9 @@
 //! The files that a process is writing. Replacing one by a rename would lose its later writes.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::fs::{self, Metadata};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -24,6 +26,27 @@ pub fn written_inodes(process: u32) -> BTreeSet<u64> {
 /// A file below `top` that a process has open only for writing. Databases also read theirs, and
 /// flush them at each commit.
 pub fn written_file_below(process: u32, top: &Path) -> Option<PathBuf> {
-    descriptors(process, 0o600, 0o200)
-        .find_map(|link| Some(link.read_link().ok()?.strip_prefix(top).ok()?.to_owned()))
+    descriptors(process, 0o600, 0o200).find_map(|link| target_below(&link, top))
+}
+
+fn target_below(link: &Path, top: &Path) -> Option<PathBuf> {
+    Some(link.read_link().ok()?.strip_prefix(top).ok()?.to_owned())
+}
+
+/// Whether a process has a file below `top` open for reading and writing, as Python has for a memory
+/// map. That is faster to find than the maps.
+pub(crate) fn may_have_maps_below(process: u32, top: &Path) -> bool {
+    descriptors(process, 0o600, 0o600).any(|link| target_below(&link, top).is_some())
+}
+
+/// The files below `top` that a process has as shared, writable memory maps.
+pub fn written_maps_below(process: u32, top: &Path) -> BTreeSet<PathBuf> {
+    let maps = fs::read(format!("/proc/{process}/maps")).unwrap_or_default();
+    let path_of = |line: &[u8]| {
+        let (fields, path) = line.split_at(line.iter().position(|it| *it == b'/')?);
+        let is_written = fields.split(|it| *it == b' ').nth(1) == Some(b"rw-s");
+        let path = Path::new(OsStr::from_bytes(path)).strip_prefix(top).ok()?;
+        is_written.then(|| path.to_owned())
+    };
+    maps.split(|it| *it == b'\n').filter_map(path_of).collect()
 }

@@ -9,17 +9,22 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, Timespec, Timestamps, UTIME_OMIT};
 use serde::{Deserialize, Serialize};
 
-use crate::files::{self, as_path};
+use crate::files::{self, FileStamp, as_path};
 use crate::manifest::{Manifest, ManifestEntry};
 use crate::omission::{self, OmissionCause};
 use crate::origin::ProjectOrigin;
 use crate::result_mark;
 use crate::task::PROJECT_DIRECTORY;
+use crate::tracked::find_file;
 
 /// The sandbox file that gives a worker its [`ProjectPlace`].
 pub const PLACE_FILE: &str = ".allot.place";
 /// Each costs every command a system call. The summary of the submission names the others.
 const INCOMPLETE_MAX: usize = 16;
+/// How many entries of a cache are searched for a file of the project.
+const CACHE_ENTRIES_MAX: usize = 256;
+/// A program that renames its own new file does so sooner after the last write.
+const MOVED_AGE_NS: i64 = 50_000_000;
 /// How many paths a remark names.
 const NAMED_MAX: usize = 3;
 /// The starts of the names that the agent, the queue and workers create in a running task's sandbox.
@@ -199,7 +204,8 @@ impl ProjectPlace {
     }
 
     /// What the user must be told about the commands so far. Nothing is told twice.
-    pub fn take_remarks(&mut self, sandbox: &File, root: &File) -> Vec<String> {
+    /// Only if they `may_replace` a file does it matter whether they have moved it into a cache.
+    pub fn take_remarks(&mut self, sandbox: &File, root: &File, may_replace: bool) -> Vec<String> {
         let mut remarks = std::mem::take(&mut self.remarks);
         let is_listed = |(path, _): &mut (String, String)| {
             rustix::fs::statat(root, &**path, AtFlags::SYMLINK_NOFOLLOW)
@@ -218,6 +224,11 @@ impl ProjectPlace {
         let mut written = Vec::new();
         for directory in &mut self.outside {
             for name in directory.list(sandbox).unwrap_or_default() {
+                if HOME_ENTRIES.contains(&&name[..])
+                    && !(may_replace && directory.has_moved_file(sandbox, &name))
+                {
+                    continue;
+                }
                 let path = directory.shown.join(as_path(&name));
                 written.extend(
                     directory
@@ -251,9 +262,15 @@ impl OutsideDirectory {
         };
         let directory = files::open_directory(sandbox, path)?;
         let names = files::list(&directory)?.flatten();
-        Ok(names
-            .filter(|it| !HOME_ENTRIES.contains(&&it[..]) && !is_own(it))
-            .collect())
+        Ok(names.filter(|it| !is_own(it)).collect())
+    }
+
+    /// Whether a new entry has a file that is older than its copy. A move keeps the time.
+    fn has_moved_file(&self, sandbox: &File, name: &[u8]) -> bool {
+        let path = files::join(self.in_sandbox.as_os_str().as_encoded_bytes(), name);
+        let is_moved = |_: &[u8], it: FileStamp| it.modified_ns < it.changed_ns - MOVED_AGE_NS;
+        !self.known.contains(name)
+            && find_file(sandbox, &path, CACHE_ENTRIES_MAX, &|_| true, &is_moved).is_some()
     }
 }
 

@@ -12,6 +12,11 @@ use crate::tracked::FileVersion;
 
 /// The interrupted run's archive of results, in the next run's sandbox.
 pub const RESUMED_FILE: &str = ".allot.resumed";
+/// The sandbox file that says that a task was told to stop.
+pub const INTERRUPTED_FILE: &str = ".allot.interrupted";
+pub(crate) const INTERRUPTED_REMARK: &str =
+    "the command was interrupted, so a file that it was writing may be incomplete";
+const RESUMED_REMARK: &str = "it has started again with the files of an interrupted run, and with new standard output; if the program cannot resume, check its results";
 
 /// Applies an archive to an updated checkout. Its changes count as those of the next task, and so
 /// do the remarks that are returned.
@@ -50,5 +55,6 @@ pub fn resume(
         true => text,
         false => ResultNote::Skipped(as_path(&path).to_owned(), text).to_string(),
     });
-    Ok(remarks.collect())
+    let remarks = remarks.filter(|it| it != INTERRUPTED_REMARK);
+    Ok(remarks.chain([RESUMED_REMARK.to_owned()]).collect())
 }

@@ -12,6 +12,7 @@ use std::io::{self, Read, Seek as _, Write as _};
 
 use rustix::fs::{AtFlags, FileType, OFlags, fchmod, unlinkat};
 
+pub(crate) use self::listing::find_file;
 use self::listing::{FoundEntry, describe, has_contents, walk};
 use self::writing::{create, reset_mode, set_past_time};
 use crate::archive::ResultHeader;

@@ -51,6 +51,11 @@ impl DirectoryWatcher {
         Some(earlier.as_deref() != Some(directory))
     }
 
+    /// Whether a file may have been opened since the last call.
+    pub fn take_opened(&mut self) -> bool {
+        self.has_opened.replace(false) != Some(false)
+    }
+
     /// The paths at or below which anything has changed since the last call, in order. None is
     /// below another, and the empty one stands for everything.
     pub fn take_touched(&mut self) -> Vec<PathBuf> {

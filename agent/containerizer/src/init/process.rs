@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::os::fd::{AsFd, RawFd};
 use std::time::Duration;
 
-use allotment_projects::internal::{LEFTOVERS_FILE, LEFTOVERS_TIME};
+use allotment_projects::internal::{INTERRUPTED_FILE, LEFTOVERS_FILE, LEFTOVERS_TIME};
 use allotment_projects::task::MANIFEST_FILE;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -174,6 +174,9 @@ pub(super) fn supervise_main_process(
         };
         let is_accepted = policy.accepts(sender);
         if signal == TERMINATE as i32 && is_accepted {
+            if let Some(logs) = logs.as_mut().filter(|it| it.sandbox_has(MANIFEST_FILE)) {
+                logs.mark_sandbox(INTERRUPTED_FILE);
+            }
             match policy.stop_signal {
                 Some(signal) => sys::kill_by_number(main, signal),
                 None => {

@@ -131,7 +131,7 @@ pub(super) async fn report_exit(
     }
 }
 
-/// Warns of a command that may have been stopped while it saved its state. A limit has its own message.
+/// Warns of a command that may have been stopped while it saved its state.
 const fn remark_on(outcome: &ContainerOutcome) -> Option<&'static str> {
     match outcome {
         ContainerOutcome::Exited {
@@ -146,6 +146,16 @@ const fn remark_on(outcome: &ContainerOutcome) -> Option<&'static str> {
         } => Some(
             "the command was killed by SIGKILL, so a file that it was writing is incomplete; save its state at intervals, or sooner after SIGTERM",
         ),
+        ContainerOutcome::Exited {
+            out_of_memory: Some(_),
+            ..
+        }
+        | ContainerOutcome::Exited {
+            disk_exceeded: Some(_),
+            ..
+        } => {
+            Some("the command was killed for a limit, so a file that it was writing is incomplete")
+        }
         _ => None,
     }
 }

@@ -2,9 +2,10 @@
 //!
 //! `placement` gives a result the name of the version that its command got, or of an earlier result.
 //! Otherwise both versions stay. `removal` keeps what loses its name, and `attributes` sets modes and
-//! times. Repeating a delivery changes nothing.
+//! times. `edits` finds the inputs that are newer than they look. Repeating a delivery changes nothing.
 
 mod attributes;
+mod edits;
 mod placement;
 mod removal;
 
@@ -20,7 +21,7 @@ use rustix::io::Errno;
 use crate::archive::{self, EntryData, ResultHeader};
 use crate::delivery::{DeliveryError, ResultOrigin};
 use crate::digest::read_chunks;
-use crate::files::{self, FileStamp, as_path};
+use crate::files::{self, FileStamp, SECOND_NS, as_path};
 use crate::notes::{ResultNote, ResultReport};
 use crate::omission::{self, OmissionCause, TEMPORARY_PREFIX};
 use crate::{journals, place, replaced, result_mark};
@@ -38,6 +39,8 @@ pub struct ResultDirectory {
     is_home: bool,
     has_expired: bool,
     has_noted_link: bool,
+    /// Only a later result causes another search for edits. A map has many in each second.
+    searched_ns: i64,
     /// Whether files are on disk when their delivery has finished.
     pub is_durable: bool,
     /// Whether a command gets the results of the others of its submission, as an executor's calls do.
@@ -68,6 +71,8 @@ pub struct ResultDelivery<'a> {
     journals: BTreeMap<Vec<u8>, bool>,
     /// The new directories, which get the times that they had for the command after their entries.
     directory_times: Vec<(Vec<u8>, i64)>,
+    /// The time of the newest file.
+    written_ns: i64,
     report: ResultReport,
 }
 
@@ -84,6 +89,7 @@ impl ResultDirectory {
             root: root.try_clone().map_err(at(b"."))?,
             has_expired: false,
             has_noted_link: false,
+            searched_ns: 0,
             is_durable: true,
             shares_results: false,
             follows_deletions: true,
@@ -106,6 +112,7 @@ impl ResultDirectory {
             changed: BTreeSet::new(),
             journals: BTreeMap::new(),
             directory_times: Vec::new(),
+            written_ns: 0,
             report: ResultReport::default(),
         }
     }
@@ -161,7 +168,18 @@ impl ResultDelivery<'_> {
         self.try_add(header, data).map_err(at(&header.path))
     }
 
-    pub fn finish(self) -> ResultReport {
+    pub fn finish(mut self) -> ResultReport {
+        let (directory, submitted_ns) =
+            (&mut *self.directory, self.origin.submitted_ns.cast_signed());
+        if !directory.shares_results && submitted_ns > 0 && self.written_ns > directory.searched_ns
+        {
+            directory.searched_ns = self.written_ns.saturating_add(SECOND_NS);
+            if let Some(path) = edits::hidden_edit(&directory.root, submitted_ns, self.written_ns) {
+                directory.searched_ns = i64::MAX;
+                self.report
+                    .note(ResultNote::Edited(as_path(&path).to_owned()));
+            }
+        }
         for (path, modified_ns) in &self.directory_times {
             let _of_another_user = self
                 .open_existing(path)
@@ -272,6 +290,7 @@ impl ResultDelivery<'_> {
                 .then_some((placed, true)),
         );
         self.changed.insert(directory_path);
+        self.written_ns = self.written_ns.max(header.modified_ns);
         self.report.n_files += 1;
         Ok(())
     }

@@ -33,7 +33,12 @@ impl ResultDelivery<'_> {
         if self.directory.follows_deletions && !self.is_of_failure {
             let _stays_with_a_note = self.remove_result(&directory, parent, name, stamp);
         }
-        if header.base.is_none() && FileStamp::at(&directory, name).is_ok_and(|it| it.is_some()) {
+        let stays = FileStamp::at(&directory, name).is_ok_and(|it| it.is_some());
+        // Its worker gets it again, so that all calls see the same files.
+        if stays && self.directory.shares_results {
+            self.report.paths.push(as_path(&header.path).to_owned());
+        }
+        if stays && header.base.is_none() {
             let path = &header.path;
             self.report
                 .note(ResultNote::NotDeleted(as_path(path).to_owned()));

@@ -76,6 +76,27 @@ pub(super) fn walk(
     Ok(())
 }
 
+/// The first wanted file among `n_max` entries at or below `scope`. It skips the names that it does
+/// not `enter`, and gives up at an error.
+pub(crate) fn find_file(
+    root: &File,
+    scope: &[u8],
+    mut n_max: usize,
+    enters: &dyn Fn(&[u8]) -> bool,
+    is_wanted: &dyn Fn(&[u8], FileStamp) -> bool,
+) -> Option<Vec<u8>> {
+    let mut path = None;
+    let _ended_early = walk(root, scope, &mut |found| {
+        let enters = enters(found.name) && !found.is_closed_directory();
+        if enters && found.stamp.kind().is_file() && is_wanted(found.path, found.stamp) {
+            (path, n_max) = (Some(found.path.to_owned()), 0);
+        }
+        n_max = n_max.checked_sub(1).ok_or(io::ErrorKind::Interrupted)?;
+        Ok(enters)
+    });
+    path
+}
+
 /// Whether a file still is this version. One that was written again with the same contents is a
 /// result, which another job of its array must not replace.
 fn is_unchanged(

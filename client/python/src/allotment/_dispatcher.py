@@ -10,6 +10,7 @@ import contextlib
 import itertools
 import json
 import logging
+import marshal
 import pickle
 import select
 import socket
@@ -119,6 +120,10 @@ class Dispatcher(threading.Thread):
         if self._is_asleep or self.window.n_calls < self.window.n_workers:
             self._wake()
 
+    def add_to_setup(self, **values: str) -> None:
+        """No worker reads it before the first call."""
+        self._setup = EncodedCall(marshal.dumps(marshal.loads(self._setup.payload) | values), self._setup.objects)
+
     def withdraw(self, index: int) -> None:
         with self._lock:
             call = self._pending.pop(index, None)
@@ -136,8 +141,8 @@ class Dispatcher(threading.Thread):
 
     def abort(self) -> None:
         self.close(cancel_pending=True)
-        if self._running and self._follows_files:
-            self._note("the files of unfinished calls do not come back")
+        if self._running:
+            self._note_unfinished()
         self.broken = self.broken or ClusterError("the executor's workers were terminated")
         with contextlib.suppress(OSError):
             self.relay.socket.shutdown(socket.SHUT_RDWR)
@@ -285,7 +290,17 @@ class Dispatcher(threading.Thread):
     def _note(self, text: str) -> None:
         if text not in self._notes and len(self._notes) < NOTES_MAX:
             self._notes.add(text)
-            log.warning("allotment: %s%s", text, "; further notes are omitted" * (len(self._notes) == NOTES_MAX))
+            text = f"allotment: {text}{'; further notes are omitted' * (len(self._notes) == NOTES_MAX)}"
+            log.warning("%s", text)
+            # A script that logs only to a file would hide that its results differ.
+            handlers = [*log.handlers, *logging.root.handlers]
+            is_hidden = handlers and all(isinstance(it, logging.FileHandler) for it in handlers)
+            if is_hidden and logging.lastResort and log.isEnabledFor(logging.WARNING):
+                logging.lastResort.handle(logging.makeLogRecord({"msg": text}))
+
+    def _note_unfinished(self) -> None:
+        if self._follows_files:
+            self._note("the files of unfinished calls do not come back")
 
     def _remove(self, call: Call, seconds: float) -> None:
         del self._running[call.future.index]
@@ -313,6 +328,7 @@ class Dispatcher(threading.Thread):
         error: Exception
         if kind == "Sandbox.Timedout":
             error = futures.TimeoutError(f"{message}; raise time_limit")
+            self._note_unfinished()
         elif kind == "Command.LostOutput":
             error = OSError(message)
         elif call.n_crashes < self._retries:

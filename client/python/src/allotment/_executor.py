@@ -101,6 +101,8 @@ class Executor(futures.Executor):
         env = {name: str(value) for name, value in (env or {}).items()}
         self._encoder, self._fingerprints = CallEncoder(), Fingerprints()
         self._workers_limit = max_workers
+        self._unused_directory: str | None = os.getcwd()
+        """The current directory, until the first call decides that of the workers."""
         self._maps: weakref.WeakSet[LazyMap] = weakref.WeakSet()
         initialization = initializer, tuple(initargs)
         encoded_initialization = self._encoder.encode(initialization)
@@ -226,6 +228,13 @@ class Executor(futures.Executor):
     def __reduce__(self) -> tuple[Any, ...]:
         raise pickle.PicklingError("an Executor cannot be sent to a worker; keep it out of the function and arguments")
 
+    def _follow_directory(self) -> None:
+        """A local pool starts its workers at the first call, in the directory that the caller has then."""
+        if (directory := os.getcwd()) != self._unused_directory:
+            self._dispatcher.add_to_setup(directory=directory)
+            self._context = self._context and self._fingerprints.of((self._context, directory))
+        self._unused_directory = None
+
     def _submit(
         self,
         function: Callable[..., Any],
@@ -236,6 +245,8 @@ class Executor(futures.Executor):
         may_follow_change: bool = True,
     ) -> Submission:
         self._dispatcher.check_open()
+        if self._unused_directory:
+            self._follow_directory()
         future: CallFuture[Any] = CallFuture(self._dispatcher)
         key = None
         try:

@@ -10,6 +10,7 @@ import os
 import pickle
 import socket
 import sys
+import tempfile
 import time
 import types
 from typing import Any
@@ -145,12 +146,24 @@ class Worker:
             self._note(self._setup["project"])
         paths = self._setup["paths" if self._settings["has_own_packages"] else "source_paths"]
         sys.path[1:1] = [self._local_path(path) for path in paths]
+        if directory := self._setup.get("directory"):
+            self._enter(directory)
         initializer, args = self._objects.load(self._setup["initializer"])
         if self._setup["script"]:
             main_namespace()["__file__"] = self._local_path(self._setup["script"])
         if initializer is not None:
             initializer(*args)
         self._own_globals = main_namespace().copy()
+
+    def _enter(self, directory: str) -> None:
+        """Change to the caller's directory, or to an empty one if this machine lacks it."""
+        copy, relative = self._settings["copy"], os.path.relpath(directory, self._setup["root"])
+        if copy and not relative.startswith(".."):
+            directory = os.path.join(copy, relative)
+            os.makedirs(directory, exist_ok=True)
+        elif copy or not os.path.isdir(directory):
+            self._note(f"you have changed to {directory}, which was not sent; create the Executor after that")
+        os.chdir(directory if os.path.isdir(directory) else tempfile.mkdtemp())
 
     def _local_path(self, path: str) -> str:
         """Return the worker's copy of one of the caller's paths, if it has one."""

@@ -74,6 +74,7 @@ pub async fn fetch(
     let host = nix::unistd::gethostname().unwrap_or_default();
     let newer = tokio::sync::Mutex::new(NewerFiles::with_margin(margin));
     let (mut unwritten, mut n_requested, mut fetched_jobs) = (None, 0, FetchRemarks::default());
+    let mut missing = BTreeSet::new();
     let waiting = resuming(queue, batch, async |batch, _| list(batch, selection).await).await?;
     let mut fetch_batch = async |jobs: &[SpooledJob]| {
         let mut removal = JobActionRequest {
@@ -92,6 +93,9 @@ pub async fn fetch(
                     continue;
                 }
                 _ => {}
+            }
+            if job.has_project && !job.directory.exists() {
+                missing.insert(job.directory.clone());
             }
             let fetched = resuming(queue, batch, async |batch, _| {
                 spool::fetch(batch, job.fetched, &mut *newer.lock().await).await
@@ -134,6 +138,12 @@ pub async fn fetch(
         }
     }
     let mut notes = newer.into_inner().into_notes();
+    notes.extend(missing.iter().filter(|it| it.exists()).map(|it| {
+        format!(
+            "the project {} had been moved or deleted, so it is created again for the results",
+            it.display()
+        )
+    }));
     // A wait reports on all jobs itself, spooled or not.
     if scope != FetchScope::Automatic {
         notes.extend(fetched_jobs.into_notes());
@@ -253,6 +263,24 @@ pub async fn is_waiting(batch: &mut BatchConnection, selection: &JobSelection) -
     jobs.any(|job| job.spec.is_some_and(|it| it.spool.is_some()))
 }
 
+/// The cluster of a recent job of the user whose output waits for this directory.
+pub async fn waiting_for(batch: &mut BatchConnection, directory: &Path) -> Option<u32> {
+    /// Each command with a project reads these, and they include those of other users.
+    const JOBS_MAX: u32 = 100;
+    let request = ListHistoryRequest {
+        left: Some(true),
+        limit: Some(JOBS_MAX),
+        ..ListHistoryRequest::default()
+    };
+    let (page, user) = (
+        batch.queue().list_history(request).await.ok()?,
+        super::user(),
+    );
+    let mut jobs = page.into_inner().jobs.into_iter();
+    jobs.find(|it| it.owner == user && Path::new(&it.initial_dir) == directory)
+        .map(|it| it.cluster)
+}
+
 fn left_in_queue(selection: &JobSelection) -> ListHistoryRequest {
     ListHistoryRequest {
         selection: Some(selection.clone()),
@@ -267,6 +295,7 @@ struct SpooledJob {
     id: JobId,
     host: Option<String>,
     is_automatic: bool,
+    has_project: bool,
     directory: PathBuf,
     fetched: FetchedJob,
     outcome: JobOutcome,
@@ -288,6 +317,7 @@ async fn list(
                     proc: job.proc,
                 },
                 is_automatic: is_spooled_automatically(spec),
+                has_project: crate::internal::project::is_in(spec),
                 host: job_options::of(spec).submit_host.clone(),
                 directory: spec.initial_dir().into(),
                 fetched: FetchedJob::from(&job),

@@ -74,8 +74,18 @@ pub async fn upload(
     snapshot: &Snapshot,
     on_progress: &mut dyn FnMut(u64),
 ) -> anyhow::Result<ProjectGrant> {
-    let (mut batch, mut reconnection) =
-        (queue.connect_for_retries().await?, Reconnection::default());
+    let batch = &mut queue.connect_for_retries().await?;
+    upload_over(queue, batch, snapshot, on_progress).await
+}
+
+/// As [`upload`], over a connection that the caller has other uses for.
+pub async fn upload_over(
+    queue: &dyn Connect,
+    batch: &mut BatchConnection,
+    snapshot: &Snapshot,
+    on_progress: &mut dyn FnMut(u64),
+) -> anyhow::Result<ProjectGrant> {
+    let mut reconnection = Reconnection::default();
     let manifest = Bytes::copy_from_slice(snapshot.manifest.encoded());
     let (mut wanted, mut sent_len, mut n_rounds) = (BTreeSet::new(), 0, 0);
     while n_rounds < ROUNDS_MAX {
@@ -88,7 +98,7 @@ pub async fn upload(
         };
         let reply = match batch.call_projects(UPLOAD_PATH, call).await {
             Err(error) if batch.can_resume() => {
-                batch = reconnection.after(queue, error).await?;
+                *batch = reconnection.after(queue, error).await?;
                 wanted.clear();
                 continue;
             }

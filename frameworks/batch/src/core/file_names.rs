@@ -144,8 +144,8 @@ fn dependency_note(job: &mut JobSpec) -> Option<String> {
         || (job.spool.is_some() && spool::inputs(job).next().is_some());
     is_copied.then(|| {
         "the job does not get the results of the jobs that it waits for; to use those, submit it \
-         after they have finished, or use a shared file system: --workdir, or over gRPC \
-         `file_transfer` NO without a `spool`"
+         after they have finished, or use a shared file system with --workdir (in the API, \
+         `file_transfer` NO without a `spool`)"
             .to_owned()
     })
 }
@@ -189,7 +189,7 @@ pub(crate) fn submission_notes(clusters: &[ClusterSubmission]) -> Vec<String> {
     let shared = shared.found.map(|(_, _, path)| {
         format!(
             "several jobs write {path}; unless it is a directory, put the job's number into the \
-             name: $(Process) in a submit file, %a with --array, or {} with `numbered` over gRPC",
+             name: $(Process) in a submit file, or %a with --array (in the API, {} with `numbered`)",
             spec::PROC_PLACEHOLDER
         )
     });

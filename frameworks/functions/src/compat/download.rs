@@ -71,6 +71,7 @@ impl Downloads {
                 ResultNote::NotDeleted(path) => Some(DownloadNote::NotDeleted(path)),
                 ResultNote::Skipped(path, _) => Some(DownloadNote::Skipped(path)),
                 ResultNote::Replaced { .. }
+                | ResultNote::Edited(_)
                 | ResultNote::Restored(_)
                 | ResultNote::Unlinked(_)
                 | ResultNote::MadeTwice(_)

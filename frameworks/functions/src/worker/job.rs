@@ -145,12 +145,14 @@ impl JobRunner {
         let finish = async {
             let exit = self.wait(group, stream).await?;
             if self.shared.is_none() && !is_killed(&exit) {
-                for remark in self.workspace.take_remarks() {
+                let files = self.workspace.changes(&spec.returned)?;
+                let replaces = files.iter().any(|(it, _)| it.base.is_some());
+                for remark in self.workspace.take_remarks(replaces) {
                     stream
                         .add(|it| it.file = Some(Workspace::remark(remark)))
                         .await;
                 }
-                for file in self.workspace.changes(&spec.returned)? {
+                for file in files {
                     for record in file_records(self.workspace.open(file)?) {
                         let record = record?;
                         stream.add(|it| *it = record).await;

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::ffi::OsStr;
 use std::io::{self, PipeWriter};
 use std::net::Ipv4Addr;
-use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
@@ -13,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_framework_sdk::runtime::now;
-use allotment_projects::internal::{written_file_below, written_inodes};
+use allotment_projects::internal::{written_file_below, written_inodes, written_maps_below};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
@@ -70,16 +68,8 @@ impl RuntimeProcessGroup {
         written_file_below(self.id.as_raw().unsigned_abs(), top)
     }
 
-    /// The files below `top` that its first process has as shared, writable memory maps.
     pub(super) fn written_maps_below(&self, top: &Path) -> BTreeSet<PathBuf> {
-        let maps = std::fs::read(format!("/proc/{}/maps", self.id)).unwrap_or_default();
-        let path_of = |line: &[u8]| {
-            let (fields, path) = line.split_at(line.iter().position(|it| *it == b'/')?);
-            let is_written = fields.split(|it| *it == b' ').nth(1) == Some(b"rw-s");
-            let path = Path::new(OsStr::from_bytes(path)).strip_prefix(top).ok()?;
-            is_written.then(|| path.to_owned())
-        };
-        maps.split(|it| *it == b'\n').filter_map(path_of).collect()
+        written_maps_below(self.id.as_raw().unsigned_abs(), top)
     }
 
     pub(super) fn has_processes(&self) -> bool {

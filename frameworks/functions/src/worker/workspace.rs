@@ -109,10 +109,10 @@ impl Workspace {
     }
 
     /// What the user must be told about the commands since the last time.
-    pub(super) fn take_remarks(&mut self) -> Vec<String> {
+    pub(super) fn take_remarks(&mut self, replaces: bool) -> Vec<String> {
         let opened = self.opened.as_ref();
         opened.map_or_else(Vec::new, |(sandbox, root)| {
-            self.place.take_remarks(sandbox, root)
+            self.place.take_remarks(sandbox, root, replaces)
         })
     }
 
@@ -160,7 +160,7 @@ impl Workspace {
         if self
             .watcher
             .as_mut()
-            .is_none_or(|it| it.has_opened.replace(false) != Some(false))
+            .is_none_or(DirectoryWatcher::take_opened)
         {
             self.mapped = process.written_maps_below(self.top());
             self.may_have_open_files = true;

@@ -218,7 +218,7 @@ impl Projects {
             let remark = remark.or_else(|| has_leftovers.then_some(LEFTOVERS_REMARK));
             place.remarks.extend(remark.map(str::to_owned));
             as_user(user.as_ref(), || {
-                let remarks = place.take_remarks(&directory, &root);
+                let remarks = place.take_remarks(&directory, &root, true);
                 results::write_results(&mut checkout, &root, &directory, remarks)
             })?;
         }

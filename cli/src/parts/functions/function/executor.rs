@@ -305,7 +305,11 @@ pub(super) async fn run(
         Some(function.create(api).await?),
     );
     if let Some(project) = &function.project {
-        let live = LiveProject::new(&project.snapshot, project.named.clone());
+        let live = LiveProject::new(
+            &project.snapshot,
+            project.named.clone(),
+            std::os::unix::process::parent_id(),
+        );
         result_files::share_project(&mut files, live, project.followed.clone());
     }
     let serve = async {

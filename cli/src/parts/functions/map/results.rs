@@ -28,7 +28,7 @@ use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::output::{self, OutputFormat};
 use crate::parts::functions::client::api::FunctionsApi;
-use crate::queue::project::SentProject;
+use crate::queue::project::{SentProject, absolute_path_note};
 
 const DEFAULT_RETRIES: u32 = 2;
 /// Further results that wait for an earlier one go to a temporary file.
@@ -67,6 +67,9 @@ pub(super) struct MapResults {
     is_ordered: bool,
     replays: bool,
     returns_files: bool,
+    has_project: bool,
+    /// Whether a command has ended without its files, for example for its memory.
+    has_lost_files: bool,
     /// If the first result cannot start, no other can.
     checks_start: bool,
     /// By number. `None` was printed by an earlier run.
@@ -115,6 +118,8 @@ impl MapResults {
             is_ordered: !args.unordered,
             replays: args.replay,
             returns_files: !args.is_function() && !args.shared,
+            has_project: project.is_some(),
+            has_lost_files: false,
             checks_start: inputs
                 .command
                 .as_ref()
@@ -164,6 +169,11 @@ impl MapResults {
             let rest = self.files.extract(body, end, !outcome.is_error);
             (self.files.notes.drain(..)).for_each(|note| self.notes.add(&note));
             body = rest?;
+            self.has_lost_files |= outcome.is_error && !outcome.is_start_failure();
+            if failure.is_some() && self.n_failed == 0 && self.returns_files && !self.has_project {
+                let note = absolute_path_note(&[item.label.to_string()]);
+                note.inspect(|it| self.progress.bar().suspend(|| output::note(it)));
+            }
         } else if outcome.is_error {
             body = ResultBody::default();
             body.push(outcome.payload.clone());
@@ -332,14 +342,12 @@ impl MapResults {
                 "item {first_missing} has not finished, so the output has gaps before its last {n_waiting} results; with --joblog a map can resume"
             ));
         }
+        if self.returns_files && (self.has_lost_files || matches!(end, MapEnd::Interrupted)) {
+            output::note("the files of unfinished commands do not come back");
+        }
         match end {
             MapEnd::Failed(error) => return Err(error),
-            MapEnd::Interrupted => {
-                if self.returns_files {
-                    output::note("the files of unfinished commands do not come back");
-                }
-                return Ok(ExitCode::from(super::INTERRUPTED));
-            }
+            MapEnd::Interrupted => return Ok(ExitCode::from(super::INTERRUPTED)),
             MapEnd::Complete => printed?,
         }
         let (n_failed, n_all) = (self.n_failed, self.n_failed + self.n_succeeded);

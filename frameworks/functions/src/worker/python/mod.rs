@@ -306,7 +306,10 @@ impl PythonProcess {
         let replaces = files.iter().any(|(it, _)| it.base.is_some());
         if replaces || call.started >= self.next_remarks || self.calls.lock().queue.is_empty() {
             self.next_remarks = call.started + REMARK_INTERVAL;
-            let remarks = self.copy.iter_mut().flat_map(Workspace::take_remarks);
+            let remarks = self
+                .copy
+                .iter_mut()
+                .flat_map(|it| it.take_remarks(replaces));
             let remarks = remarks.map(|it| (Workspace::remark(it), ResultHeader::default()));
             files.splice(..0, remarks);
         }
