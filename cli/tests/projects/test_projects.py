@@ -228,8 +228,8 @@ class Commands(Cluster):
 
     def test_a_file_that_is_half_written_at_a_kill_for_memory_is_kept(self):
         self.write("go.py", "open('table', 'w'); b'x' * (400 << 20)")
-        for command in ["run", "job run --wait"]:
-            printed, said = self.sh(f"echo mine > table; ! allot {command} -- python3 go.py >&2; cat .allot-replaced/*/*; rm -r .allot-replaced")
+        for command in ["! allot run -- python3 go.py", "! allot job run --wait -- python3 go.py; allot job rm --all"]:
+            printed, said = self.sh(f"echo mine > table; ({command}) >&2; cat .allot-replaced/*/*; rm -r .allot-replaced")
             self.assertEqual(printed, "mine\n")
             self.assertIn("killed for a limit, so a file that it was writing is incomplete", said)
         self.assertIn("files of unfinished commands do not come back", self.sh("! allot map --mem 64 python3 go.py ::: 1")[1])

@@ -57,6 +57,7 @@ pub struct LiveProject {
     mapped: BTreeSet<PathBuf>,
     /// The results that are not in the log yet. After a conflict, a worker has another version.
     delivered: BTreeSet<PathBuf>,
+    started_ns: i64,
     generation: u64,
     has_news: bool,
     left_out: BTreeSet<PathBuf>,
@@ -65,8 +66,12 @@ pub struct LiveProject {
 }
 
 impl LiveProject {
-    /// `named` is what the snapshot's command has named.
-    pub fn new(snapshot: &Snapshot, named: BTreeSet<PathBuf>, caller: u32) -> Self {
+    /// `named` is what the snapshot's command has named. What has changed before `started_ns` gets no note.
+    pub fn new(
+        snapshot: &Snapshot,
+        named: BTreeSet<PathBuf>,
+        (caller, started_ns): (u32, u64),
+    ) -> Self {
         let (manifest, mut selection) = (&snapshot.manifest, Selection::empty(&snapshot.root));
         selection.is_whole = manifest.origin().is_some_and(|it| it.is_whole);
         let entries = manifest.entries.iter().filter(|it| it.path != PLACEHOLDER);
@@ -90,6 +95,7 @@ impl LiveProject {
             caller,
             mapped: BTreeSet::new(),
             delivered: BTreeSet::new(),
+            started_ns: started_ns.cast_signed(),
             generation: 0,
             has_news: false,
             left_out: BTreeSet::new(),
@@ -259,19 +265,27 @@ impl LiveProject {
             && top
                 .ancestors()
                 .any(|it| selection.root.join(it).is_symlink());
-        if !selection.is_whole || scope == WHOLE || is_blocked || !selection.root.join(top).exists()
-        {
+        if !selection.is_whole || is_blocked || !selection.root.join(top).exists() {
             return Ok(());
         }
         let mut left_out = std::mem::take(&mut selection.omitted);
-        if !selection.entries.contains_key(scope) {
+        let is_known =
+            scope == WHOLE || (self.entries.get(scope)).is_some_and(|it| it.version.mode != 0);
+        let is_sent = scope == WHOLE || selection.entries.contains_key(scope);
+        if !is_sent {
             left_out
                 .entry(top.to_owned())
                 .or_insert(OmissionCause::Ignored);
-        } else if (self.entries.get(scope)).is_some_and(|it| it.version.mode != 0) {
-            // What it lacks is no news, and its entries have events of their own.
-            left_out.clear();
         }
+        // The event of a directory hides those of its entries, of which the old ones are no news.
+        let is_news = |path: &Path| {
+            let changed_ns = || {
+                rustix::fs::lstat(selection.root.join(path))
+                    .map(|it| FileStamp::from(it).changed_ns)
+            };
+            !(is_known && is_sent) || changed_ns().is_ok_and(|it| it > self.started_ns)
+        };
+        left_out.retain(|path, _| is_news(path));
         // An ignored directory is sent empty, or with the results in it.
         let first_missing = |path: PathBuf| {
             let has = |it: &Path| selection.entries.contains_key(it.as_os_str().as_bytes());
@@ -281,7 +295,7 @@ impl LiveProject {
             let entries = selection.root.join(&path).read_dir().ok()?.flatten();
             entries
                 .map(|it| path.join(it.file_name()))
-                .find(|it| !has(it))
+                .find(|it| !has(it) && is_news(it))
         };
         let left_out =
             (left_out.into_iter()).filter_map(|(path, cause)| Some((first_missing(path)?, cause)));

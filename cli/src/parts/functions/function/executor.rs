@@ -308,7 +308,7 @@ pub(super) async fn run(
         let live = LiveProject::new(
             &project.snapshot,
             project.named.clone(),
-            std::os::unix::process::parent_id(),
+            (std::os::unix::process::parent_id(), project.submitted_ns),
         );
         result_files::share_project(&mut files, live, project.followed.clone());
     }
