@@ -171,6 +171,27 @@ class Commands(Cluster):
         _, said = self.sh("touch Makefile; allot run -- ls; allot job run --wait -- ls; allot map ls ::: .; allot run --no-project -- ls")
         self.assertEqual(said.count("this directory is not sent"), 3, said)
 
+    def test_a_result_that_lacks_an_ignored_input_keeps_the_earlier_one(self):
+        self.write(".gitignore", "data/\n")
+        self.write("data/raw/a.csv", "1")
+        for pattern, has_note in [("data/raw/*", True), ("data/raw/a.csv", False)]:
+            self.write("go.sh", f"cat {pattern} > sum; touch data/raw/new")
+            for command in ["run -- sh go.sh", "job run --wait -- sh go.sh", "map sh go.sh ::: 1"]:
+                printed, said = self.sh(f"echo good > sum; allot {command} >&2; cat .allot-replaced/*/sum*; rm -r .allot-replaced data/raw/new")
+                self.assertEqual((printed, "listed data/raw/" in said, "is replaced" in said), ("good\n", has_note, has_note), said)
+
+    def test_commands_that_take_the_same_numbered_directory_get_a_note(self):
+        self.write(".gitignore", "runs/\n")
+        self.write("go.sh", "mkdir -p out runs; i=0; until mkdir runs/$i; do i=$((i+1)); done; touch out/$1 runs/$i/$1")
+        for command in ["job run --array 1-3 --wait -- sh go.sh %a", "map sh go.sh ::: 1 2 3"]:
+            _, said = self.sh(f"mkdir -p runs/0; allot run -- sh go.sh 0; allot {command}; rm -r out runs")
+            self.assertEqual((said.count("runs/2 has the files of several"), said.count("of several runs")), (1, 1), said)
+
+    def test_a_job_says_that_only_its_last_attempt_returns_files(self):
+        self.write("go.sh", "touch try.$(date +%N); exit 1")
+        printed, said = self.sh("! allot job run --retries 1 --wait -- sh go.sh; ls try.* | wc -l")
+        self.assertRegex(said + printed, r"(?s)only the last run that changed files returns them.*\n1\n$")
+
     def test_a_project_that_was_moved_is_named(self):
         self.write("go.sh", "echo 1 > out")
         printed, said = self.sh("id=$(submit -- sh go.sh); mv ../study ../moved; allot job wait $id >&2; cat ../study/out")

@@ -89,6 +89,7 @@ pub(crate) mod delivery {
             ResultNote::More(n) => Some(DeliveryNote::More(n)),
             ResultNote::Replaced { .. }
             | ResultNote::Edited(_)
+            | ResultNote::Merged(_)
             | ResultNote::Restored(_)
             | ResultNote::Unlinked(_)
             | ResultNote::MadeTwice(_)

@@ -24,12 +24,12 @@ pub enum ResultNote {
     Outside(PathBuf, PathBuf),
     #[error("{} stays, because your journal beside it would damage the command's version, which is {}; close the database before you submit", .0.display(), .1.display())]
     Journal(PathBuf, PathBuf),
-    #[error("{} is {}; its earlier version stays in {} for {KEPT_DAYS} days{}{}", path.display(), if *is_deleted { "deleted" } else { "replaced" }, directory.display(), with_others(*n_others), without(unseen.as_deref()))]
+    #[error("{} is {}; its earlier version stays in {} for {KEPT_DAYS} days{}{}", path.display(), if *is_deleted { "deleted" } else { "replaced" }, kept.display(), with_others(*n_others), without(unseen.as_deref()))]
     Replaced {
         path: PathBuf,
         is_deleted: bool,
         n_others: usize,
-        directory: PathBuf,
+        kept: PathBuf,
         /// One of them that the command did not get.
         unseen: Option<PathBuf>,
     },
@@ -39,6 +39,8 @@ pub enum ResultNote {
     Restored(PathBuf),
     #[error("{} has changed since the submission, but the results are newer; if it is an input, touch it, or make will take them as up to date", .0.display())]
     Edited(PathBuf),
+    #[error("{} has the files of several runs, because each created it in its own copy; if each should have a directory of its own, pass its name to the command", .0.display())]
+    Merged(PathBuf),
     #[error("{} was a hard link, but arrives as a separate file; its other names do not change with it", .0.display())]
     Unlinked(PathBuf),
     #[error("the command deleted its copy of {}, and yours stays; later commands get it again, unless you delete it", .0.display())]
@@ -54,7 +56,7 @@ pub enum ResultNote {
 fn with_others(n: usize) -> String {
     match n {
         0 => String::new(),
-        n => format!(", with those of {n} more file(s)"),
+        n => format!(", like those of {n} more file(s)"),
     }
 }
 
@@ -86,7 +88,7 @@ impl ResultReport {
     }
 
     /// All replaced results share the first note, so that no limit hides where they are.
-    pub(crate) fn note_replaced(&mut self, path: PathBuf, is_deleted: bool, directory: PathBuf) {
+    pub(crate) fn note_replaced(&mut self, path: PathBuf, is_deleted: bool, kept: PathBuf) {
         if let Some(ResultNote::Replaced { n_others, .. }) = self.notes.first_mut() {
             *n_others += 1;
             return;
@@ -95,7 +97,7 @@ impl ResultReport {
             path,
             is_deleted,
             n_others: 0,
-            directory,
+            kept,
             unseen: None,
         };
         self.notes.insert(0, note);

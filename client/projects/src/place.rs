@@ -115,10 +115,10 @@ pub(crate) fn mark_incomplete(
         entries.binary_search_by(|it| (*it.path).cmp(path)).ok()
     };
     let mut n_marked = 0;
-    for (path, _) in omitted
-        .iter()
-        .filter(|(_, it)| matches!(it, Ignored | OutsideLink))
-    {
+    let mut omitted =
+        Vec::from_iter((omitted.iter()).filter(|(_, it)| matches!(it, Ignored | OutsideLink)));
+    omitted.sort_by_cached_key(|(path, _)| path.iter().count());
+    for (path, _) in omitted {
         // Tools list their own caches, and Python lists the top of every project.
         let is_hidden = (path.iter().map(|it| it.as_encoded_bytes()))
             .any(|it| it.starts_with(b".") || omission::is_other_version(it));

@@ -12,7 +12,7 @@ const DIRECTORY: &[u8] = b".allot-replaced";
 pub(crate) const KEPT_DAYS: i64 = 7;
 
 /// The directory for what the results of one submission replace.
-pub(crate) fn directory_of(submitted_ns: u64) -> Vec<u8> {
+fn directory_of(submitted_ns: u64) -> Vec<u8> {
     let seconds = submitted_ns / SECOND_NS.unsigned_abs();
     files::join(DIRECTORY, seconds.to_string().as_bytes())
 }

@@ -60,9 +60,16 @@ pub(crate) fn read_on_link(directory: &File, name: &[u8], target: &[u8]) -> Opti
     ResultOrigin::from_mark(mark.as_bytes(), target)
 }
 
-/// Marks a directory that has results in it or below it.
-pub(crate) fn write_on_directory(directory: &File) {
-    let _ = rustix::fs::fsetxattr(directory, ATTRIBUTE, b"", XattrFlags::CREATE);
+/// Marks a directory that has results in it or below it, with the task that has created it.
+pub(crate) fn write_on_directory(directory: &File, creator: Option<&ResultOrigin>) {
+    let mark = creator.map(|it| it.mark(b"")).unwrap_or_default();
+    let _ = rustix::fs::fsetxattr(directory, ATTRIBUTE, mark.as_bytes(), XattrFlags::CREATE);
+}
+
+/// Whether the mark of a directory shows that this task has not created it.
+pub(crate) fn is_of_another(directory: &File, origin: &ResultOrigin) -> bool {
+    rustix::fs::fgetxattr(directory, ATTRIBUTE, &mut [0; 0][..]).is_ok()
+        && read(directory, b"").as_ref() != Some(origin)
 }
 
 /// Whether this file has been a result, or this directory has had one. It is not opened.

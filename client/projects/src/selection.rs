@@ -23,6 +23,11 @@ const RESULT_LEN_MAX: u64 = 1 << 20;
 const RESULTS_LEN_MAX: u64 = 16 << 20;
 /// At most this many entries of ignored directories are examined for them.
 const RESULT_ENTRIES_MAX: usize = 10_000;
+/// This many entries of other ignored directories are examined for subdirectories. Those are sent
+/// empty, so that a command can write there, and is noticed if it lists one.
+const OUTLINE_ENTRIES_MAX: usize = 256;
+/// A larger ignored directory is sent without its subdirectories.
+const OUTLINE_WIDTH_MAX: usize = 32;
 
 /// Why there is no snapshot of a directory.
 #[derive(Debug, thiserror::Error)]
@@ -82,6 +87,8 @@ struct Listing {
     results: Vec<(Vec<u8>, SelectedEntry)>,
     /// The entries of the directories that are listed only for such results.
     n_examined: usize,
+    /// Those of the directories that are listed only for their subdirectories.
+    n_outlined: usize,
     rules: ListedRules,
 }
 
@@ -95,6 +102,23 @@ impl Listing {
             .map(|it| it.take(room + 1).count());
         let n_entries = n_entries.filter(|n| *n <= room && !directory.join(".git").exists());
         n_entries.inspect(|n| self.n_examined += n).is_some()
+    }
+
+    /// Whether an ignored directory has subdirectories, and is small enough to be listed for them.
+    fn outlines(&mut self, directory: &Path, path: &[u8]) -> bool {
+        let room = OUTLINE_WIDTH_MAX.min(OUTLINE_ENTRIES_MAX - self.n_outlined);
+        let is_plain = |name: &[u8]| !name.starts_with(b".") && !omission::is_internal(name);
+        if files::names(path).count() > 2 || !files::names(path).all(is_plain) {
+            return false;
+        }
+        let entries = directory.read_dir().into_iter().flatten().flatten();
+        let entries = Vec::from_iter(entries.take(room + 1));
+        let has_directory = (entries.iter()).any(|it| {
+            is_plain(it.file_name().as_bytes()) && it.file_type().is_ok_and(|it| it.is_dir())
+        });
+        let is_listed = has_directory && entries.len() <= room && !directory.join(".git").exists();
+        self.n_outlined += if is_listed { entries.len() } else { 0 };
+        is_listed
     }
 }
 
@@ -253,6 +277,12 @@ impl Selection {
             }
             None if !is_ignored || has_exception() => None,
             None if is_directory && is_result() && listing.examines(&absolute) => None,
+            None if is_directory
+                && verdict == IgnoreVerdict::Ignored
+                && listing.outlines(&absolute, &path) =>
+            {
+                None
+            }
             None => {
                 if !is_directory && stamp.len <= RESULT_LEN_MAX && is_result() {
                     let target = target.clone();

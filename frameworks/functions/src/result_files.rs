@@ -147,7 +147,7 @@ impl ResultFiles {
             .iter_mut()
             .for_each(|it| it.append(&mut report.paths));
         report.notes.retain(|note| match note {
-            ResultNote::Remark(_) | ResultNote::MadeTwice(_) => {
+            ResultNote::Remark(_) | ResultNote::MadeTwice(_) | ResultNote::Merged(_) => {
                 self.remarks.insert(note.to_string())
             }
             _ => true,

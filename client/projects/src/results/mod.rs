@@ -50,6 +50,8 @@ pub struct ResultDirectory {
     /// Whether a command may have written something that does not come back. That may be a copy of
     /// a file which it then replaces.
     is_incomplete: bool,
+    /// Whether files may have stayed at home. A command that lacks its input may write a wrong result.
+    has_ignore_file: bool,
     /// The process whose open files keep their inodes, such as an executor's caller.
     pub caller: Option<u32>,
     /// The links that the commands got as directories. No other link is followed.
@@ -94,6 +96,7 @@ impl ResultDirectory {
             shares_results: false,
             follows_deletions: true,
             is_incomplete: false,
+            has_ignore_file: [&b".gitignore"[..], b".allotignore"].iter().any(has),
             caller: None,
             followed: BTreeSet::new(),
         })
@@ -301,6 +304,13 @@ impl ResultDelivery<'_> {
             if path == header.path && files::is_within(&directory, &self.directory.root) {
                 attributes::set_mode(&directory, header, None)?;
             }
+            // Programs take the first free number, which is the same in each copy.
+            if path.last().is_some_and(u8::is_ascii_digit)
+                && result_mark::is_of_another(&directory, self.origin)
+            {
+                self.report
+                    .note(ResultNote::Merged(as_path(&path).to_owned()));
+            }
             self.directory_times.push((path, header.modified_ns));
         } else if let Ok(directory) = self.open_existing(&header.path) {
             let is_own = guarded.is_none() && files::is_within(&directory, &self.directory.root);
@@ -350,7 +360,8 @@ impl ResultDelivery<'_> {
                 .versions_of(name)
                 .skip((guarded == Some(depth)).into())
             {
-                match rustix::fs::mkdirat(&directory, &*name, files::permissions(mode)) {
+                let created = rustix::fs::mkdirat(&directory, &*name, files::permissions(mode));
+                match created {
                     Ok(()) => drop(self.changed.insert(path.clone())),
                     Err(Errno::EXIST) => {}
                     Err(errno) => return Err(errno.into()),
@@ -360,7 +371,10 @@ impl ResultDelivery<'_> {
                     Err(error) if files::is_no_directory(&error) => {}
                     opened => {
                         (directory, path) = (opened?, below);
-                        result_mark::write_on_directory(&directory);
+                        result_mark::write_on_directory(
+                            &directory,
+                            created.is_ok().then_some(origin),
+                        );
                         continue 'names;
                     }
                 }

@@ -110,7 +110,7 @@ impl ResultDelivery<'_> {
         }
     }
 
-    /// Opens the place for a file of this directory, and finds a free name among these `versions`.
+    /// Opens the place for a file of this directory, and finds a free path among these `versions`.
     fn find_room(
         &mut self,
         directory_path: &[u8],
@@ -126,8 +126,9 @@ impl ResultDelivery<'_> {
             .take(versions.end)
             .skip(versions.start))
         .find(is_free);
+        let path = files::join(&kept_path, &free.ok_or(Errno::EXIST)?);
         self.changed.insert(kept_path);
-        Ok((kept, free.ok_or(Errno::EXIST)?))
+        Ok((kept, path))
     }
 
     /// Moves an earlier result out of the way.
@@ -139,12 +140,12 @@ impl ResultDelivery<'_> {
         is_deleted: bool,
     ) -> io::Result<()> {
         let (kept, free) = self.find_room(directory_path, name, 0..usize::MAX)?;
-        rename((directory, name), (&kept, &free), true)?;
-        self.note_replaced(&files::join(directory_path, name), is_deleted);
+        rename((directory, name), (&kept, files::split(&free).1), true)?;
+        self.note_replaced(&files::join(directory_path, name), is_deleted, &free);
         Ok(())
     }
 
-    /// Keeps the version that the command got, if a copy of it may be missing. With a hard link, a
+    /// Keeps the version that the command got, if that may be needed. With a hard link, a
     /// reader never misses its name.
     pub(super) fn keep_seen(
         &mut self,
@@ -152,11 +153,17 @@ impl ResultDelivery<'_> {
         directory_path: &[u8],
         name: &[u8],
     ) -> io::Result<()> {
-        if self.directory.is_incomplete {
+        if self.keeps_seen() {
             let (kept, free) = self.find_room(directory_path, name, SEEN_VERSIONS)?;
-            rustix::fs::linkat(directory, name, &kept, &*free, AtFlags::empty())
-                .or_else(|_| rename((directory, name), (&kept, &free), true))?;
-            self.note_replaced(&files::join(directory_path, name), false);
+            rustix::fs::linkat(
+                directory,
+                name,
+                &kept,
+                files::split(&free).1,
+                AtFlags::empty(),
+            )
+            .or_else(|_| rename((directory, name), (&kept, files::split(&free).1), true))?;
+            self.note_seen(&files::join(directory_path, name), &free);
         }
         Ok(())
     }
@@ -169,11 +176,14 @@ impl ResultDelivery<'_> {
         name: &[u8],
     ) -> io::Result<File> {
         let mut file = files::open_entry(directory, name, OFlags::RDWR)?;
-        if self.directory.is_incomplete
+        if self.keeps_seen()
             && let Ok((kept, free)) = self.find_room(directory_path, name, SEEN_VERSIONS)
         {
-            io::copy(&mut file, &mut files::create_entry(&kept, &free, 0o600)?)?;
-            self.note_replaced(&files::join(directory_path, name), false);
+            io::copy(
+                &mut file,
+                &mut files::create_entry(&kept, files::split(&free).1, 0o600)?,
+            )?;
+            self.note_seen(&files::join(directory_path, name), &free);
             file.rewind()?;
         }
         let mut draft = files::open_entry(directory, &self.draft, OFlags::RDONLY)?;
@@ -181,12 +191,22 @@ impl ResultDelivery<'_> {
         file.set_len(len).map(|()| file)
     }
 
-    fn note_replaced(&mut self, path: &[u8], is_deleted: bool) {
-        let top = replaced::directory_of(self.origin.submitted_ns);
+    const fn keeps_seen(&self) -> bool {
+        self.directory.is_incomplete || self.directory.has_ignore_file
+    }
+
+    /// Most projects have an ignore file, which alone is no reason for a note after each run.
+    fn note_seen(&mut self, path: &[u8], kept: &[u8]) {
+        if self.directory.is_incomplete {
+            self.note_replaced(path, false, kept);
+        }
+    }
+
+    fn note_replaced(&mut self, path: &[u8], is_deleted: bool, kept: &[u8]) {
         (self.report).note_replaced(
             as_path(path).to_owned(),
             is_deleted,
-            as_path(&top).to_owned(),
+            as_path(kept).to_owned(),
         );
     }
 }

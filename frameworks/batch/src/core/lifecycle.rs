@@ -656,7 +656,11 @@ impl QueueCore {
                 sent: ending.sent,
             };
             self.log(now, key, event);
-            if success && is_spooled && completions > 1 && !spec.output_on_success() {
+            if is_spooled && completions > 1 && crate::internal::project::is_in(&spec) {
+                ending.add_remark(&format!(
+                    "it ran {completions} times, and only the last run that changed files returns them"
+                ));
+            } else if success && is_spooled && completions > 1 && !spec.output_on_success() {
                 ending.add_remark(&format!(
                     "it ran {completions} times, and its output may include files that only an \
                      earlier run wrote or changed"

@@ -72,6 +72,7 @@ impl Downloads {
                 ResultNote::Skipped(path, _) => Some(DownloadNote::Skipped(path)),
                 ResultNote::Replaced { .. }
                 | ResultNote::Edited(_)
+                | ResultNote::Merged(_)
                 | ResultNote::Restored(_)
                 | ResultNote::Unlinked(_)
                 | ResultNote::MadeTwice(_)
