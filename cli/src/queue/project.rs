@@ -126,11 +126,15 @@ pub(crate) fn choose(request: &ProjectRequest) -> anyhow::Result<ProjectChoice> 
 /// Tells the user if a command is about to run without the directory that it may need.
 pub(crate) fn note_if_unnamed(request: &ProjectRequest, words: &[impl AsRef<[u8]>]) {
     let has_marker = |name: &&str| request.current.join(name).exists();
+    // Inline code and a map's command may have a pattern that no shell here expands.
+    let is_all = |word: &[u8]| {
+        let has = |part: &[u8]| word.windows(part.len()).any(|it| it == part);
+        matches!(word, b"." | b"./") || has(b"*.") && !has(b"://") || has(b"}.*")
+    };
     if request.directory.is_none()
         && request.named.paths.is_empty()
         && request.named.outside.is_none()
-        && (words.iter().any(|it| matches!(it.as_ref(), b"." | b"./"))
-            || PROJECT_MARKERS.iter().any(has_marker))
+        && (words.iter().any(|it| is_all(it.as_ref())) || PROJECT_MARKERS.iter().any(has_marker))
     {
         output::note(match request.has_own_files {
             true => {
@@ -198,6 +202,8 @@ pub(crate) struct SentProject {
     pub(crate) followed: BTreeSet<PathBuf>,
     /// What its command names, from the current directory of its request.
     pub(crate) named: BTreeSet<PathBuf>,
+    /// Whether its command may need something else.
+    has_note: bool,
 }
 
 impl SentProject {
@@ -206,7 +212,8 @@ impl SentProject {
         let Snapshot {
             manifest, omitted, ..
         } = &self.snapshot;
-        !group_omitted(omitted).is_empty()
+        self.has_note
+            || !group_omitted(omitted).is_empty()
             || repository(omitted).is_some()
             || origin_of(manifest).is_some_and(|it| !it.is_whole)
     }
@@ -246,6 +253,7 @@ async fn send_once(
     let ProjectChoice {
         selection: Some(selection),
         start,
+        note,
         ..
     } = choose(request)?
     else {
@@ -283,6 +291,7 @@ async fn send_once(
         submitted_ns,
         followed,
         named: request.named.paths.clone(),
+        has_note: note.is_some(),
     }))
 }
 

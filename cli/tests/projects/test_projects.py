@@ -192,6 +192,23 @@ class Commands(Cluster):
         printed, said = self.sh("! allot job run --retries 1 --wait -- sh go.sh; ls try.* | wc -l")
         self.assertRegex(said + printed, r"(?s)only the last run that changed files returns them.*\n1\n$")
 
+    def test_results_stay_open_to_the_users_group(self):
+        self.write("go.sh", "echo b > shared; mkdir d; touch d/new")
+        for command in ["run -- sh go.sh", "job run --wait -- sh go.sh", "map sh go.sh ::: 1"]:
+            printed, _ = self.sh(f"""umask 002; echo a > shared; chgrp 77 shared; chmod 660 shared
+                python3 -c 'import os; os.setxattr("shared", "user.tag", b"1")'; allot {command} >&2
+                stat -c %a.%g shared d d/new | xargs; python3 -c 'import os; print(os.getxattr("shared", "user.tag"))'; rm -r shared d""")
+            self.assertEqual(printed, "660.77 775.0 664.0\nb'1'\n", command)
+
+    def test_a_path_above_the_project_in_a_script_and_a_pattern_in_inline_code_have_a_note(self):
+        self.write("../data/a.csv", "1")
+        self.write("count.py", "import glob; print(glob.glob('../data/*'))")
+        self.write("pool.py", "import allotment, count; allotment.Executor(1, cpus=0.1, mem=128).submit(int).result()")
+        for command in ["allot run -- python3 count.py", "allot map python3 count.py ::: 1", "$PYTHON pool.py"]:
+            self.assertIn("../data is not sent, because it is outside this directory", self.sh(command)[1])
+        self.assertNotIn("not sent", self.sh("allot run --project .. -- python3 count.py")[1])
+        self.assertIn("this directory is not sent", self.sh("""allot run -- python3 -c 'import glob; glob.glob("*.csv")' """)[1])
+
     def test_a_project_that_was_moved_is_named(self):
         self.write("go.sh", "echo 1 > out")
         printed, said = self.sh("id=$(submit -- sh go.sh); mv ../study ../moved; allot job wait $id >&2; cat ../study/out")

@@ -2,7 +2,7 @@
 //!
 //! Everything here blocks, and nothing uses the network. The modules follow a command:
 //!
-//! - On the user's machine, [`command`] finds the files that it names, and [`choice`] decides what
+//! - On the user's machine, [`command`] finds the files that it or its `scripts` name, and [`choice`] decides what
 //!   goes with it. [`selection`] lists the files, without the [`omission`]s and what `ignore_files`
 //!   exclude, with the help of `git` and within the limits of `size`. [`snapshot`] reads them into a
 //!   [`manifest`] of [`digest`]s with their `origin`, and `named_files` those of one input of a map.
@@ -50,6 +50,7 @@ mod result_mark;
 mod results;
 mod resume;
 mod returned;
+mod scripts;
 pub mod selection;
 mod size;
 pub mod snapshot;
@@ -72,6 +73,7 @@ pub mod internal {
     pub use crate::result_mark::{mark_result, result_origin};
     pub use crate::results::{ResultDelivery, ResultDirectory};
     pub use crate::resume::{INTERRUPTED_FILE, RESUMED_FILE, resume};
+    pub use crate::scripts::outside_in_scripts;
     pub use crate::size::lacks_results;
     pub use crate::tracked::{
         FileVersion, TIME_SHIFT_NS, TrackedTree, WHOLE, contents_of, open_result,

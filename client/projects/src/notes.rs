@@ -62,7 +62,7 @@ fn with_others(n: usize) -> String {
 
 fn without(unseen: Option<&Path>) -> String {
     unseen.map(Path::display).map_or_else(String::new, |path| {
-        format!("; the command did not get {path}, so if it should add to that, restore it and add `!/{path}` to .allotignore")
+        format!("; the command did not get {path}, so if it should add to that, restore it and add `!/{path}` to .allotignore, or pass `--project .` if none was sent")
     })
 }
 

@@ -9,7 +9,7 @@ use crate::delivery::ResultOrigin;
 use crate::digest::read_chunks;
 use crate::files;
 
-const ATTRIBUTE: &str = "user.allot.result";
+pub(crate) const ATTRIBUTE: &str = "user.allot.result";
 /// A link cannot have an attribute, so its directory has a line for it, the newest first.
 const LINKS_ATTRIBUTE: &str = "user.allot.links";
 /// This holds about 30 links. On ext4, all attributes of a directory share 4 KiB.

@@ -1,13 +1,14 @@
-//! Gives a result its mode and its time.
+//! Gives a result its mode and its time, and the group and the attributes of the file that it replaces.
 
 use std::fs::File;
 use std::io;
 use std::sync::LazyLock;
 
-use rustix::fs::FileType;
+use rustix::fs::{FileType, Gid, OFlags, XattrFlags};
 
 use crate::archive::ResultHeader;
 use crate::files::{self, FileStamp};
+use crate::result_mark;
 
 /// A task's umask removes these permissions, so a command has asked for them explicitly.
 const TASK_UMASK: u32 = 0o022;
@@ -26,6 +27,34 @@ fn merged_mode(mode: u32, base: Option<u32>, own: Option<u32>, umask: u32) -> u3
     let umask = if mode & TASK_UMASK == 0 { umask } else { 0 };
     let (removed, added) = (base & !mode, mode & !base & !umask);
     (own.unwrap_or(base) & !removed | added) & 0o777
+}
+
+/// The mode with which a result is created. If it has a task's default, the user's umask decides
+/// whether the group may write.
+pub(super) const fn creation_mode(header: &ResultHeader) -> u32 {
+    match (header.base_mode, header.mode & 0o777) {
+        (None, 0o644 | 0o755) => header.mode | 0o020,
+        _ => header.mode,
+    }
+}
+
+/// Gives a draft what a write into the user's file `name` would have kept, as far as that is permitted.
+pub(super) fn inherit(draft: &File, directory: &File, name: &[u8]) -> io::Result<()> {
+    let file = files::open_entry(directory, name, OFlags::RDONLY)?;
+    let group = Gid::from_raw(rustix::fs::fstat(&file)?.st_gid);
+    let _not_a_member = rustix::fs::fchown(draft, None, Some(group));
+    let (mut names, mut value) = ([0; 1024], [0; 4096]);
+    let len = rustix::fs::flistxattr(&file, &mut names[..])?;
+    for name in names[..len].split(|it| *it == 0) {
+        let is_users = name.starts_with(b"user.") && name != result_mark::ATTRIBUTE.as_bytes();
+        if (is_users || name == b"system.posix_acl_access")
+            && let Ok(len) = rustix::fs::fgetxattr(&file, name, &mut value[..])
+        {
+            let _not_permitted =
+                rustix::fs::fsetxattr(draft, name, &value[..len], XattrFlags::empty());
+        }
+    }
+    Ok(())
 }
 
 /// `own` is the mode of the user's version. Otherwise the file was created with the command's mode.

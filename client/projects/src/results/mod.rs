@@ -269,6 +269,10 @@ impl ResultDelivery<'_> {
         let placed = files::join(&directory_path, &placed?);
         if placed != header.path {
             let is_directory = |it: Option<FileStamp>| it.is_some_and(|it| it.kind().is_dir());
+            let is_sent_as_file = || {
+                let target = files::read_link(&directory, name).ok();
+                kind.is_file() && header.base_mode.is_some() && target.is_some()
+            };
             let note = match guarded {
                 Some(_) => ResultNote::Hidden,
                 None if directory_path != parent => ResultNote::Blocked,
@@ -277,7 +281,7 @@ impl ResultDelivery<'_> {
                     ResultNote::Directory
                 }
                 None if has_journal => ResultNote::Journal,
-                None if is_outside => ResultNote::Outside,
+                None if is_outside || is_sent_as_file() => ResultNote::Outside,
                 None => ResultNote::Conflict,
             };
             self.report.note(note(path, as_path(&placed).to_owned()));
@@ -300,12 +304,19 @@ impl ResultDelivery<'_> {
 
     fn add_directory(&mut self, header: &ResultHeader, guarded: Option<usize>) -> io::Result<()> {
         if header.base_mode.is_none() {
-            let (directory, path) = self.enter(&header.path, guarded, header.mode | 0o700)?;
-            if path == header.path && files::is_within(&directory, &self.directory.root) {
+            // The command has not seen the user's directory of this name, which keeps its mode.
+            let is_new = self.open_existing(&header.path).is_err();
+            let (directory, path) = self.enter(
+                &header.path,
+                guarded,
+                attributes::creation_mode(header) | 0o700,
+            )?;
+            if is_new {
                 attributes::set_mode(&directory, header, None)?;
             }
             // Programs take the first free number, which is the same in each copy.
             if path.last().is_some_and(u8::is_ascii_digit)
+                && !files::names(&path).any(|it| it.starts_with(b"."))
                 && result_mark::is_of_another(&directory, self.origin)
             {
                 self.report
@@ -397,7 +408,11 @@ impl ResultDelivery<'_> {
             return Ok(target);
         }
         // Only a writable file can get its mark.
-        let mut file = files::create_entry(directory, &self.draft, header.mode | 0o600)?;
+        let mut file = files::create_entry(
+            directory,
+            &self.draft,
+            attributes::creation_mode(header) | 0o600,
+        )?;
         if !std::mem::replace(&mut self.directory.has_expired, true) {
             let now_ns = FileStamp::of(&file)?.changed_ns;
             let _tried_again_next_time = replaced::expire(&self.directory.root, now_ns);

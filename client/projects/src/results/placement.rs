@@ -248,8 +248,9 @@ impl ResultDelivery<'_> {
         let stamp = existing.stamp;
         let are_files = stamp.kind().is_file() && FileType::from_raw_mode(header.mode).is_file();
         let own_mode = are_files.then_some(stamp.mode);
-        if are_files && header.base_mode != Some(stamp.mode & 0o777) {
+        if are_files {
             let draft = files::open_entry(directory, &self.draft, OFlags::RDONLY)?;
+            let _has_no_attributes = attributes::inherit(&draft, directory, name);
             attributes::set_mode(&draft, header, own_mode)?;
         }
         let is_open = |caller| written_inodes(caller).contains(&stamp.inode);

@@ -17,6 +17,7 @@ use allotment_functions::map::sources::{Grouping, InputSink, Source, Sources, Va
 use allotment_functions::map::template::{Template, TemplateOptions};
 use allotment_functions::map::upload::{NotSent, Uploads, file_len};
 use allotment_functions::map::{CHUNK_LEN, CHUNK_MAX, MapInput};
+use allotment_projects::internal::outside_in_scripts;
 use anyhow::{Context as _, anyhow, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -301,7 +302,8 @@ impl MapInputs {
             return Ok(None);
         };
         // The archive has the named files in any case, and says which ones it lacks.
-        (request.has_own_files, request.named.outside) = (true, None);
+        request.has_own_files = true;
+        request.named.outside = outside_in_scripts(&request.current, &request.named.paths);
         let (current, is_unnamed) = (request.current.clone(), request.named.paths.is_empty());
         project::note_if_unnamed(&request, &self.words);
         let sent = project::send(ctx, Some(request)).await?;
