@@ -44,6 +44,7 @@ class Case:
         self.protected = [*PROTECTED, ".ssh/authorized_keys"] if self.top == self.home else PROTECTED
         self.numbers = itertools.count(1)
         self.script = []
+        self.umask = 0o002 if seed % 3 == 0 else 0o022
 
     def write(self, path, kind="user"):
         """Each version has a line and a size of its own."""

@@ -35,7 +35,7 @@ class Door:
 
     def __init__(self, case, environment):
         self.case = case
-        self.options = {"cwd": case.top, "env": {**environment, "HOME": str(case.home)}, "text": True}
+        self.options = {"cwd": case.top, "env": {**environment, "HOME": str(case.home)}, "text": True, "umask": case.umask}
 
     def spawn(self, words):
         self.process = subprocess.Popen([*AS_USER, *words], stdout=subprocess.PIPE, stderr=subprocess.PIPE, **self.options)

@@ -193,12 +193,12 @@ class Commands(Cluster):
         self.assertRegex(said + printed, r"(?s)only the last run that changed files returns them.*\n1\n$")
 
     def test_results_stay_open_to_the_users_group(self):
-        self.write("go.sh", "echo b > shared; mkdir d; touch d/new")
+        self.write("go.sh", "echo b > shared; rm -rf d; mkdir d; touch d/new; install -m 644 shared d/own")
         for command in ["run -- sh go.sh", "job run --wait -- sh go.sh", "map sh go.sh ::: 1"]:
             printed, _ = self.sh(f"""umask 002; echo a > shared; chgrp 77 shared; chmod 660 shared
-                python3 -c 'import os; os.setxattr("shared", "user.tag", b"1")'; allot {command} >&2
-                stat -c %a.%g shared d d/new | xargs; python3 -c 'import os; print(os.getxattr("shared", "user.tag"))'; rm -r shared d""")
-            self.assertEqual(printed, "660.77 775.0 664.0\nb'1'\n", command)
+                python3 -c 'import os; os.setxattr("shared", "user.tag", b"1")'; allot {command} >&2; allot {command} >&2
+                stat -c %a.%g shared d d/new d/own | xargs; python3 -c 'import os; print(os.getxattr("shared", "user.tag"))'; rm -r shared d""")
+            self.assertEqual(printed, "660.77 775.0 664.0 644.0\nb'1'\n", command)
 
     def test_a_path_above_the_project_in_a_script_and_a_pattern_in_inline_code_have_a_note(self):
         self.write("../data/a.csv", "1")
@@ -208,6 +208,13 @@ class Commands(Cluster):
             self.assertIn("../data is not sent, because it is outside this directory", self.sh(command)[1])
         self.assertNotIn("not sent", self.sh("allot run --project .. -- python3 count.py")[1])
         self.assertIn("this directory is not sent", self.sh("""allot run -- python3 -c 'import glob; glob.glob("*.csv")' """)[1])
+
+    def test_an_ignored_file_of_the_user_gets_the_time_of_an_equal_result_and_a_note_on_another(self):
+        self.write(".gitignore", "stamp\nplot\n")
+        printed, said = self.sh("""echo 1 > plot; touch -d @1000 stamp; touch go
+            allot run -- sh -c 'ls go; touch stamp; echo 2 > plot' >&2; [ stamp -nt go ]; cat plot""")
+        self.assertEqual(printed, "1\n")
+        self.assertIn("yours was not sent, and `!/plot`", said)
 
     def test_a_project_that_was_moved_is_named(self):
         self.write("go.sh", "echo 1 > out")
@@ -680,6 +687,22 @@ class Executor(Cluster):
             """)
         self.assertEqual(printed, "1 1 1 1\n2 2 2 2\n3 3 3 3\nTrue\n")
         self.assertIn("deleted its copy of main.py", said)
+
+    def test_a_call_sees_a_large_memory_map_without_a_flush_and_a_checkpoint_has_a_note(self):
+        printed, said = self.python("""
+            import mmap
+            def read(_):
+                return Path("big").read_bytes()[0]
+            Path("big").write_bytes(bytes(17 << 20))
+            with Executor(1, cpus=0.1, mem=256, checkpoint="done") as pool, open("big", "r+b") as file:
+                mapped = mmap.mmap(file.fileno(), 0)
+                for n in (1, 2, 3):
+                    mapped[0] = n
+                    print(pool.submit(read, n).result())
+            with Executor(1, cpus=0.1, mem=256, checkpoint="done") as pool:
+                print(*pool.map(read, [1, 2]))
+            """)
+        self.assertEqual((printed, said.count("the calls that the checkpoint has do not run")), ("1\n2\n3\n1 2\n", 1))
 
     def test_workers_start_in_the_directory_of_the_first_call(self):
         for directory, expected in [("new", "mine theirs\n"), ("../other", "mine\n")]:

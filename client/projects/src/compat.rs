@@ -79,6 +79,7 @@ pub(crate) mod delivery {
         let notes = report.notes.into_iter().filter_map(|note| match note {
             ResultNote::Conflict(path, other)
             | ResultNote::Failed(path, other)
+            | ResultNote::Unsent(path, other)
             | ResultNote::Hidden(path, other)
             | ResultNote::Directory(path, other)
             | ResultNote::Outside(path, other)

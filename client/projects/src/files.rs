@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
+use std::sync::LazyLock;
 
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps};
 
@@ -28,6 +29,13 @@ pub(crate) struct FileStamp {
 }
 
 pub(crate) const SECOND_NS: i64 = 1_000_000_000;
+
+/// This process's umask. The system call cannot read it without changing it for all threads.
+pub(crate) static UMASK: LazyLock<u32> = LazyLock::new(|| {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let text = status.lines().find_map(|it| it.strip_prefix("Umask:"));
+    (text.and_then(|it| u32::from_str_radix(it.trim(), 8).ok())).unwrap_or(0o022)
+});
 
 impl From<Stat> for FileStamp {
     fn from(stat: Stat) -> Self {

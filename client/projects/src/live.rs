@@ -23,8 +23,10 @@ use crate::{ENTRIES_MAX, PROJECT_LEN_MAX};
 /// How many changed paths are named as left out. The caller's own log is often one of them.
 const LEFT_OUT_MAX: usize = 5;
 
-/// A larger memory map is read again only if its time has changed, as it does after a flush.
+/// A larger memory map is read again only if its time has changed.
 const COMPARED_MAP_LEN_MAX: u64 = 16 << 20;
+/// Its type in `statfs`.
+const TMPFS: u32 = 0x0102_1994;
 
 /// A path that the workers have, or had.
 #[derive(Debug, Default)]
@@ -52,9 +54,10 @@ pub struct LiveProject {
     /// Without one, everything is listed each time.
     watcher: Option<DirectoryWatcher>,
     touched: BTreeSet<PathBuf>,
-    /// The process that submits the calls, and the files that it can write through a memory map.
+    /// The process that submits the calls, and the files that it can write through a memory map,
+    /// each with the stamp that it had when it was last written to the disk.
     caller: u32,
-    mapped: BTreeSet<PathBuf>,
+    mapped: BTreeMap<PathBuf, Option<FileStamp>>,
     /// The results that are not in the log yet. After a conflict, a worker has another version.
     delivered: BTreeSet<PathBuf>,
     started_ns: i64,
@@ -93,7 +96,7 @@ impl LiveProject {
             watcher: DirectoryWatcher::new(),
             touched: [PathBuf::new()].into(),
             caller,
-            mapped: BTreeSet::new(),
+            mapped: BTreeMap::new(),
             delivered: BTreeSet::new(),
             started_ns: started_ns.cast_signed(),
             generation: 0,
@@ -121,15 +124,29 @@ impl LiveProject {
     fn touch_maps(&mut self) {
         let root = &self.selection.root;
         if (self.watcher.as_mut()).is_none_or(DirectoryWatcher::take_opened) {
-            self.mapped = match may_have_maps_below(self.caller, root) {
-                true => written_maps_below(self.caller, root),
-                false => BTreeSet::new(),
-            };
+            let paths = may_have_maps_below(self.caller, root)
+                .then(|| written_maps_below(self.caller, root));
+            let with_stamp =
+                |path: PathBuf| (path.clone(), self.mapped.get(&path).copied().flatten());
+            self.mapped = paths.into_iter().flatten().map(with_stamp).collect();
         }
-        for path in &self.mapped {
-            let known = self.entries.get(path.as_os_str().as_bytes());
-            let stamp = rustix::fs::stat(root.join(path)).ok().map(FileStamp::from);
-            if known.is_some_and(|it| it.version.len <= COMPARED_MAP_LEN_MAX || it.stamp != stamp) {
+        for (path, synced) in &mut self.mapped {
+            let Some(known) = self.entries.get(path.as_os_str().as_bytes()) else {
+                continue;
+            };
+            let mut has_changed = || {
+                let file = File::open(root.join(path)).ok()?;
+                let stamp = Some(FileStamp::of(&file).ok()?);
+                // Only a write to a page that is on a disk changes the file's time.
+                let is_in_memory =
+                    u32::try_from(rustix::fs::fstatfs(&file).ok()?.f_type) == Ok(TMPFS);
+                let has_changed = std::mem::replace(synced, stamp) != stamp;
+                if has_changed {
+                    file.sync_data().ok()?;
+                }
+                Some(is_in_memory || has_changed)
+            };
+            if known.version.len <= COMPARED_MAP_LEN_MAX || has_changed().unwrap_or(true) {
                 self.has_news = true;
                 self.touched.insert(path.clone());
             }

@@ -12,6 +12,8 @@ const NOTES_MAX: usize = 10;
 pub enum ResultNote {
     #[error("{} stays, because it is not the version that the command got; the command's version is {}", .0.display(), .1.display())]
     Conflict(PathBuf, PathBuf),
+    #[error("{} stays, because it is not the version that the command got; the command's version is {}; yours was not sent, and `!/{}` in .allotignore sends an ignored file", .0.display(), .1.display(), .0.display())]
+    Unsent(PathBuf, PathBuf),
     #[error("{} is unchanged, because its command failed; that command's version is {}", .0.display(), .1.display())]
     Failed(PathBuf, PathBuf),
     #[error("{} is saved as {}, because a command may not add to the hidden files of a home directory or to .ssh", .0.display(), .1.display())]
@@ -39,7 +41,7 @@ pub enum ResultNote {
     Restored(PathBuf),
     #[error("{} has changed since the submission, but the results are newer; if it is an input, touch it, or make will take them as up to date", .0.display())]
     Edited(PathBuf),
-    #[error("{} has the files of several runs, because each created it in its own copy; if each should have a directory of its own, pass its name to the command", .0.display())]
+    #[error("{} has the files of several runs, because a command that did not see it has created it again; if each should have a directory of its own, pass its name to the command", .0.display())]
     Merged(PathBuf),
     #[error("{} was a hard link, but arrives as a separate file; its other names do not change with it", .0.display())]
     Unlinked(PathBuf),

@@ -71,6 +71,9 @@ pub struct ProjectOrigin {
     host: String,
     /// Otherwise the snapshot has only the files that its command names.
     pub is_whole: bool,
+    /// Whether the user's umask lets the group write. That of a task then does too.
+    #[serde(default)]
+    pub is_group_writable: bool,
 }
 
 impl ProjectOrigin {
@@ -79,6 +82,7 @@ impl ProjectOrigin {
             directory: DirectoryIdentity::of(root.to_owned())?,
             host: kernel_value("hostname"),
             is_whole,
+            is_group_writable: *crate::files::UMASK & 0o020 == 0,
         })
     }
 

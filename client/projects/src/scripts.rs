@@ -26,8 +26,7 @@ pub fn outside_in_scripts(directory: &Path, scripts: &BTreeSet<PathBuf>) -> Opti
                 .unwrap_or_default()
         });
         (names.filter(|it| {
-            !matches!(*it, b"" | b"." | b"..")
-                && Some(as_path(it).as_os_str()) != directory.file_name()
+            !matches!(it, [] | [b'.', ..]) && Some(as_path(it).as_os_str()) != directory.file_name()
         }))
         .map(|name| Path::new("..").join(as_path(name)))
         .find(|it| directory.join(it).exists())

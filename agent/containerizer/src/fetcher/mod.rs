@@ -39,7 +39,8 @@ use error::FetchFileError;
 pub(crate) use error::FetchUrisError;
 use extract::{ArchiveFormat, ExtractionLimits};
 pub(crate) use projects::{
-    ProjectFetchError, ProjectPlacement, Projects, TEMPORARY_DIRECTORY, TaskFileSystem, TaskRoot,
+    ProjectFetchError, ProjectPlacement, Projects, StagedProject, TEMPORARY_DIRECTORY,
+    TaskFileSystem, TaskRoot,
 };
 pub use projects::{has_unpacked_results, stream_results};
 

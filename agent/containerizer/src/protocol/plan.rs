@@ -77,6 +77,11 @@ pub(in super::super) fn task_plan(
         die_with_init,
         hardening,
     )
+    .with_umask(if launch.is_group_writable {
+        0o002
+    } else {
+        0o022
+    })
     .with_stdin(stdin_file_name(launch)?))
 }
 

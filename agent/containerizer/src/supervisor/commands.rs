@@ -262,7 +262,7 @@ impl LauncherSupervisor {
                                 sandbox,
                                 devices,
                                 sandbox_fd,
-                                project: None,
+                                project: crate::fetcher::StagedProject::default(),
                             });
                             let is_plain = prepared.launch.uris.is_empty()
                                 && project::grant_of(&prepared.launch).is_none()
@@ -348,7 +348,8 @@ impl LauncherSupervisor {
             .confinement
             .disk_limit_bytes
             .filter(|_| self.settings.limits_disk() && parent_number.is_none());
-        if let Some(placement) = project {
+        request.is_group_writable = project.is_group_writable;
+        if let Some(placement) = project.placement {
             project::enter(&mut request, &launch, placement);
         }
         request.beside = parent_number;
@@ -501,6 +502,7 @@ impl LauncherSupervisor {
                 .zip(launch.image.as_ref())
                 .map(|(image, requested)| Box::new(image.to_wire(&launch.container, requested))),
             project: None,
+            is_group_writable: false,
             network: false,
             n_shared: 0,
             hostname: provided.and_then(|provided| provided.hostname.clone()),

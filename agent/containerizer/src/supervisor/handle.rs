@@ -98,8 +98,8 @@ pub(crate) struct PreparedContainer {
     pub(super) devices: GrantedDevices,
     /// For a nested container, its open sandbox directory, in which files are created.
     pub(in super::super) sandbox_fd: Option<OwnedFd>,
-    /// Set once its project is staged, if it has that at the user's own path.
-    pub(super) project: Option<crate::fetcher::ProjectPlacement>,
+    /// Set once its project is staged.
+    pub(super) project: crate::fetcher::StagedProject,
 }
 
 /// How the agent reaches a container's port.

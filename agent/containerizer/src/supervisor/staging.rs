@@ -68,7 +68,7 @@ impl LauncherSupervisor {
                 let PreparedContainer {
                     launch,
                     user,
-                    project: placement,
+                    project: staged,
                     ..
                 } = &mut *prepared;
                 let has_files = !launch.uris.is_empty();
@@ -119,8 +119,8 @@ impl LauncherSupervisor {
                     let task = project::file_system(launch, image, host_root);
                     let fetched =
                         fetcher.fetch_project(grant, &sandbox, user.host_credentials(), &task);
-                    *placement = fetched.await?;
-                    project::adapt(launch, grant, placement.as_ref());
+                    *staged = fetched.await?;
+                    project::adapt(launch, grant, staged.placement.as_ref());
                 }
                 for volume in volumes {
                     let (owners, container, user) =

@@ -143,6 +143,7 @@ pub(in super::super) struct TaskPlan {
     hardening: Hardening,
     /// The sandbox file to use as stdin if no other is given; `None`: empty input.
     stdin: Option<CString>,
+    umask: libc::mode_t,
     /// Entered if [`TaskCredentials::inside`] is set.
     user_namespace: Option<OwnedFd>,
     /// No link is followed on the way to `directory`.
@@ -187,11 +188,16 @@ impl TaskPlan {
             die_with_init,
             hardening,
             stdin: None,
+            umask: 0o022,
             user_namespace: None,
             refuses_links: false,
             startup: None,
             wrapper: None,
         }
+    }
+
+    pub(in super::super) fn with_umask(self, umask: libc::mode_t) -> Self {
+        Self { umask, ..self }
     }
 
     /// Sets a file of the sandbox as standard input.
@@ -454,6 +460,8 @@ fn become_task(context: &SpawnContext<'_>) -> SpawnStage {
     if !redirect_input(context) || !redirect_outputs(context) {
         return SpawnStage::Output;
     }
+    // The umask above is for its output files, which only the task may change.
+    unsafe { libc::umask(plan.umask) };
     let enter_working_dir = || {
         let directory = plan.working_dir.as_ref();
         directory.is_none_or(|directory| unsafe { libc::chdir(directory.as_ptr()) } == 0)

@@ -2,23 +2,15 @@
 
 use std::fs::File;
 use std::io;
-use std::sync::LazyLock;
 
 use rustix::fs::{FileType, Gid, OFlags, XattrFlags};
 
 use crate::archive::ResultHeader;
-use crate::files::{self, FileStamp};
+use crate::files::{self, FileStamp, UMASK};
 use crate::result_mark;
 
-/// A task's umask removes these permissions, so a command has asked for them explicitly.
+/// A result has these permissions only if its command or the user's umask has asked for them.
 const TASK_UMASK: u32 = 0o022;
-
-/// The system call cannot read it without changing it for all threads.
-static UMASK: LazyLock<u32> = LazyLock::new(|| {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let text = status.lines().find_map(|it| it.strip_prefix("Umask:"));
-    (text.and_then(|it| u32::from_str_radix(it.trim(), 8).ok())).unwrap_or(TASK_UMASK)
-});
 
 /// Applies a command's change from `base` to `mode` to the user's `own` mode. The user's `umask`
 /// limits what it adds, because the command may only have created the file again.
@@ -27,15 +19,6 @@ fn merged_mode(mode: u32, base: Option<u32>, own: Option<u32>, umask: u32) -> u3
     let umask = if mode & TASK_UMASK == 0 { umask } else { 0 };
     let (removed, added) = (base & !mode, mode & !base & !umask);
     (own.unwrap_or(base) & !removed | added) & 0o777
-}
-
-/// The mode with which a result is created. If it has a task's default, the user's umask decides
-/// whether the group may write.
-pub(super) const fn creation_mode(header: &ResultHeader) -> u32 {
-    match (header.base_mode, header.mode & 0o777) {
-        (None, 0o644 | 0o755) => header.mode | 0o020,
-        _ => header.mode,
-    }
 }
 
 /// Gives a draft what a write into the user's file `name` would have kept, as far as that is permitted.
@@ -77,6 +60,15 @@ pub(super) fn set_mode(file: &File, header: &ResultHeader, own: Option<u32>) -> 
 pub(super) fn set_time(file: &File, modified_ns: i64) -> io::Result<()> {
     match modified_ns < FileStamp::of(file)?.modified_ns {
         true => files::set_time(file, modified_ns),
+        false => Ok(()),
+    }
+}
+
+/// Makes the user's equal file as new as the result, because `make` may use it as a stamp.
+pub(super) fn renew_time(directory: &File, name: &[u8], modified_ns: i64) -> io::Result<()> {
+    let file = files::open_entry(directory, name, OFlags::RDONLY)?;
+    match FileStamp::of(&file)?.modified_ns < modified_ns {
+        true => files::touch(&file).and_then(|()| set_time(&file, modified_ns)),
         false => Ok(()),
     }
 }

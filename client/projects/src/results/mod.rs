@@ -38,7 +38,6 @@ pub struct ResultDirectory {
     root: File,
     is_home: bool,
     has_expired: bool,
-    has_noted_link: bool,
     /// Only a later result causes another search for edits. A map has many in each second.
     searched_ns: i64,
     /// Whether files are on disk when their delivery has finished.
@@ -75,6 +74,7 @@ pub struct ResultDelivery<'a> {
     directory_times: Vec<(Vec<u8>, i64)>,
     /// The time of the newest file.
     written_ns: i64,
+    has_noted_link: bool,
     report: ResultReport,
 }
 
@@ -90,7 +90,6 @@ impl ResultDirectory {
                 || HOME_MARKERS.iter().any(has),
             root: root.try_clone().map_err(at(b"."))?,
             has_expired: false,
-            has_noted_link: false,
             searched_ns: 0,
             is_durable: true,
             shares_results: false,
@@ -116,6 +115,7 @@ impl ResultDirectory {
             journals: BTreeMap::new(),
             directory_times: Vec::new(),
             written_ns: 0,
+            has_noted_link: false,
             report: ResultReport::default(),
         }
     }
@@ -273,6 +273,8 @@ impl ResultDelivery<'_> {
                 let target = files::read_link(&directory, name).ok();
                 kind.is_file() && header.base_mode.is_some() && target.is_some()
             };
+            let submitted_ns = self.origin.submitted_ns.cast_signed();
+            let is_old = |it: Option<FileStamp>| it.is_some_and(|it| it.changed_ns < submitted_ns);
             let note = match guarded {
                 Some(_) => ResultNote::Hidden,
                 None if directory_path != parent => ResultNote::Blocked,
@@ -282,12 +284,17 @@ impl ResultDelivery<'_> {
                 }
                 None if has_journal => ResultNote::Journal,
                 None if is_outside || is_sent_as_file() => ResultNote::Outside,
+                None if header.base.is_none()
+                    && FileStamp::at(&directory, name).is_ok_and(is_old) =>
+                {
+                    ResultNote::Unsent
+                }
                 None => ResultNote::Conflict,
             };
             self.report.note(note(path, as_path(&placed).to_owned()));
         }
         // A package manager may link thousands of files.
-        if header.is_linked && !std::mem::replace(&mut self.directory.has_noted_link, true) {
+        if header.is_linked && !std::mem::replace(&mut self.has_noted_link, true) {
             let path = as_path(&placed).to_owned();
             self.report.note(ResultNote::Unlinked(path));
         }
@@ -306,11 +313,7 @@ impl ResultDelivery<'_> {
         if header.base_mode.is_none() {
             // The command has not seen the user's directory of this name, which keeps its mode.
             let is_new = self.open_existing(&header.path).is_err();
-            let (directory, path) = self.enter(
-                &header.path,
-                guarded,
-                attributes::creation_mode(header) | 0o700,
-            )?;
+            let (directory, path) = self.enter(&header.path, guarded, header.mode | 0o700)?;
             if is_new {
                 attributes::set_mode(&directory, header, None)?;
             }
@@ -408,11 +411,7 @@ impl ResultDelivery<'_> {
             return Ok(target);
         }
         // Only a writable file can get its mark.
-        let mut file = files::create_entry(
-            directory,
-            &self.draft,
-            attributes::creation_mode(header) | 0o600,
-        )?;
+        let mut file = files::create_entry(directory, &self.draft, header.mode | 0o600)?;
         if !std::mem::replace(&mut self.directory.has_expired, true) {
             let now_ns = FileStamp::of(&file)?.changed_ns;
             let _tried_again_next_time = replaced::expire(&self.directory.root, now_ns);

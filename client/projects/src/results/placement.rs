@@ -178,7 +178,15 @@ impl ResultDelivery<'_> {
                     })
                 });
                 match placement {
-                    Placement::AlreadyThere => return Ok(name),
+                    Placement::AlreadyThere => {
+                        if n == 0
+                            && existing.is_some_and(|it| it.is_users() && it.stamp.kind().is_file())
+                        {
+                            let _of_another_user =
+                                attributes::renew_time(directory, &name, header.modified_ns);
+                        }
+                        return Ok(name);
+                    }
                     Placement::MadeTwice => {
                         let path = files::as_path(&header.path).to_owned();
                         self.report.note(ResultNote::MadeTwice(path));
@@ -266,7 +274,8 @@ impl ResultDelivery<'_> {
                     let path = files::as_path(&header.path).to_owned();
                     self.report.note(ResultNote::Unlinked(path));
                 }
-                if is_seen {
+                // Its other names keep it, and a further one would change with them.
+                if is_seen && !stamp.is_linked {
                     let _as_locally = self.keep_seen(directory, directory_path, name);
                 }
                 return Ok(Vacancy::Replaceable);

@@ -39,6 +39,7 @@ POLL_MILLIS = 10
 EXPLAIN_AFTER_SECONDS = 3
 EXPLAIN_INTERVAL_SECONDS = 15
 NOTES_MAX = 20
+UNFINISHED_NOTE = "the files of unfinished calls do not come back"
 REPLY_LEN = 4 * records.PART_LEN
 
 
@@ -124,6 +125,10 @@ class Dispatcher(threading.Thread):
         """No worker reads it before the first call."""
         self._setup = EncodedCall(marshal.dumps(marshal.loads(self._setup.payload) | values), self._setup.objects)
 
+    def note_on_files(self, text: str) -> None:
+        if self._follows_files:
+            self._note(text)
+
     def withdraw(self, index: int) -> None:
         with self._lock:
             call = self._pending.pop(index, None)
@@ -142,7 +147,7 @@ class Dispatcher(threading.Thread):
     def abort(self) -> None:
         self.close(cancel_pending=True)
         if self._running:
-            self._note_unfinished()
+            self.note_on_files(UNFINISHED_NOTE)
         self.broken = self.broken or ClusterError("the executor's workers were terminated")
         with contextlib.suppress(OSError):
             self.relay.socket.shutdown(socket.SHUT_RDWR)
@@ -298,10 +303,6 @@ class Dispatcher(threading.Thread):
             if is_hidden and logging.lastResort and log.isEnabledFor(logging.WARNING):
                 logging.lastResort.handle(logging.makeLogRecord({"msg": text}))
 
-    def _note_unfinished(self) -> None:
-        if self._follows_files:
-            self._note("the files of unfinished calls do not come back")
-
     def _remove(self, call: Call, seconds: float) -> None:
         del self._running[call.future.index]
         self.window.on_finished(len(call.encoded.payload), seconds, bool(self._pending))
@@ -328,7 +329,7 @@ class Dispatcher(threading.Thread):
         error: Exception
         if kind == "Sandbox.Timedout":
             error = futures.TimeoutError(f"{message}; raise time_limit")
-            self._note_unfinished()
+            self.note_on_files(UNFINISHED_NOTE)
         elif kind == "Command.LostOutput":
             error = OSError(message)
         elif call.n_crashes < self._retries:

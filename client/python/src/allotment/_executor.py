@@ -31,6 +31,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 PathChoice = bool | str | os.PathLike[str]
 
+_CHECKPOINT_NOTE = "the calls that the checkpoint has do not run, so they neither read nor write their files again"
 _THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS")
 _SENT_PACKAGES = ("allotment", "allotment_batch", "cloudpickle")
 
@@ -257,6 +258,7 @@ class Executor(futures.Executor):
                     # A result whose class has gone since then is computed again.
                     with contextlib.suppress(Exception):
                         future.set_result(pickle.loads(remembered))
+                        self._dispatcher.note_on_files(_CHECKPOINT_NOTE)
                         return future, EncodedCall(remembered, {})
             encoded = self._encoder.encode((function, args, kwargs), prefix)
         except Exception as error:

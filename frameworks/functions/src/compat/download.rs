@@ -62,6 +62,7 @@ impl Downloads {
         self.notes
             .extend(self.files.notes.drain(..).filter_map(|note| match note {
                 ResultNote::Conflict(path, other)
+                | ResultNote::Unsent(path, other)
                 | ResultNote::Hidden(path, other)
                 | ResultNote::Directory(path, other)
                 | ResultNote::Outside(path, other)

@@ -34,6 +34,14 @@ use super::{FetchUser, Fetcher, as_user};
 /// One attempt may meet a checkout that cannot be reused, and the next a damaged chunk.
 const ATTEMPTS: u32 = 3;
 
+/// What a task's project changes in its launch.
+#[derive(Debug, Default)]
+pub(crate) struct StagedProject {
+    /// Set if the task has it at the user's own path.
+    pub(crate) placement: Option<ProjectPlacement>,
+    pub(crate) is_group_writable: bool,
+}
+
 /// The checkout of a running task.
 #[derive(Debug)]
 struct LentCheckout {
@@ -66,7 +74,7 @@ impl Fetcher {
         sandbox: &Path,
         user: Option<FetchUser>,
         task: &TaskFileSystem,
-    ) -> Result<Option<ProjectPlacement>, ProjectFetchError> {
+    ) -> Result<StagedProject, ProjectFetchError> {
         let key = (
             user.as_ref().map(|(uid, gid, _)| (*uid, *gid)),
             grant.cache_key.clone(),
@@ -93,12 +101,12 @@ impl Fetcher {
                 if done.is_err() {
                     remove_all(&path.join(PROJECT_DIRECTORY))?;
                 }
-                done.map(|placement| (lent, placement))
+                done.map(|staged| (lent, staged))
             };
             match spawn_blocking(check_out).await.map_err(io::Error::from)? {
-                Ok((lent, placement)) => {
+                Ok((lent, staged)) => {
                     self.projects.lent().insert(sandbox.to_owned(), lent);
-                    return Ok(placement);
+                    return Ok(staged);
                 }
                 Err(error) if attempt == ATTEMPTS => return Err(error.into()),
                 Err(error) => tracing::info!(%error, "cannot check out a project; trying again"),
@@ -249,7 +257,7 @@ impl LentCheckout {
         path: &Path,
         root: &File,
         task: &TaskFileSystem,
-    ) -> io::Result<Option<ProjectPlacement>> {
+    ) -> io::Result<StagedProject> {
         let (sandbox, manifest) = (File::open(path)?, self.checkout.manifest());
         // The user may have no permission for the directories above the sandbox.
         let opened = PathBuf::from(format!("/proc/self/fd/{}", sandbox.as_raw_fd()));
@@ -260,8 +268,8 @@ impl LentCheckout {
         let resumed = std::mem::replace(&mut self.place, ProjectPlace::of(manifest));
         self.place.remarks = resumed.remarks;
         as_user(self.user.as_ref(), || {
-            let placement =
-                placement::prepare(origin_of(manifest).as_ref(), task, paths, &mut self.place);
+            let origin = origin_of(manifest);
+            let placement = placement::prepare(origin.as_ref(), task, paths, &mut self.place);
             if self.has_results {
                 if placement.is_none() {
                     let _only_tidier = fs::create_dir(opened.join(TEMPORARY_DIRECTORY));
@@ -270,7 +278,10 @@ impl LentCheckout {
             } else {
                 File::create_new(opened.join(PLACE_FILE))?.write_all(&self.place.encode())?;
             }
-            Ok(placement)
+            Ok(StagedProject {
+                placement,
+                is_group_writable: origin.is_some_and(|it| it.is_group_writable),
+            })
         })
     }
 }
