@@ -211,8 +211,8 @@ class Commands(Cluster):
 
     def test_an_ignored_file_of_the_user_gets_the_time_of_an_equal_result_and_a_note_on_another(self):
         self.write(".gitignore", "stamp\nplot\n")
-        printed, said = self.sh("""echo 1 > plot; touch -d @1000 stamp; touch go
-            allot run -- sh -c 'ls go; touch stamp; echo 2 > plot' >&2; [ stamp -nt go ]; cat plot""")
+        self.write("go.sh", "touch stamp; echo 2 > plot")
+        printed, said = self.sh("echo 1 > plot; touch -d @1000 stamp; allot run -- sh go.sh; [ stamp -nt go.sh ]; cat plot")
         self.assertEqual(printed, "1\n")
         self.assertIn("yours was not sent, and `!/plot`", said)
 
