@@ -57,7 +57,7 @@ if [ -z "$program" ]; then
     # The CLI's library is the largest crate, so it is optimised for size. A profile cannot do that for it
     # alone, because the level of its binary also applies to the link-time optimisation of all crates.
     cargo rustc "${config[@]}" --package allotment-cli --bin allot \
-        --config 'profile.packaged.package.allotment-cli.opt-level="s"' -- -Copt-level=3
+        --config 'profile.packaged.package.allotment-cli.opt-level="z"' -- -Copt-level=3
     ! $has_benchmarks || cargo build "${config[@]}" --package allotment-benches
     program=${CARGO_TARGET_DIR:-target}/$target/packaged/allot
 fi
