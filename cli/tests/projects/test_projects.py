@@ -11,6 +11,7 @@ import unittest
 from pathlib import Path
 
 import generate
+from doors import AS_USER
 
 ALLOT = os.environ["ALLOT_PROGRAM"]
 HELPERS = """
@@ -215,6 +216,19 @@ class Commands(Cluster):
         printed, said = self.sh("echo 1 > plot; touch -d @1000 stamp; allot run -- sh go.sh; [ stamp -nt go.sh ]; cat plot")
         self.assertEqual(printed, "1\n")
         self.assertIn("yours was not sent, and `!/plot`", said)
+
+    def test_the_file_of_another_user_stays_theirs_and_a_default_acl_holds(self):
+        # This is `setfacl -d -m u::rwx,g::-,o::- private`.
+        acl = b"\2\0\0\0" + b"".join(bytes([tag, 0, bits, 0]) + b"\xff" * 4 for tag, bits in [(1, 7), (4, 0), (32, 0)])
+        (self.top / "private").mkdir()
+        os.setxattr(self.top / "private", "system.posix_acl_default", acl)
+        self.write("go.sh", "echo new | tee closed open private/f > /dev/null")
+        for command in ["run -- sh go.sh", "job run --wait -- sh go.sh", "map sh go.sh ::: 1"]:
+            printed, said = self.sh(f"""umask 002; echo theirs | tee closed > open; chown 77 closed open; chmod 644 closed
+                {" ".join(AS_USER)} allot {command} >&2
+                echo $(cat closed open closed.~*; stat -c %u open; stat -c %a private/f); rm closed* open private/f""")
+            self.assertEqual(printed, "theirs new new 77 600\n", command)
+            self.assertIn("closed stays, because it belongs to another user", said)
 
     def test_a_project_that_was_moved_is_named(self):
         self.write("go.sh", "echo 1 > out")

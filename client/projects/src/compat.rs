@@ -80,6 +80,7 @@ pub(crate) mod delivery {
             ResultNote::Conflict(path, other)
             | ResultNote::Failed(path, other)
             | ResultNote::Unsent(path, other)
+            | ResultNote::Denied(path, other)
             | ResultNote::Hidden(path, other)
             | ResultNote::Directory(path, other)
             | ResultNote::Outside(path, other)

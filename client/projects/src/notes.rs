@@ -14,6 +14,8 @@ pub enum ResultNote {
     Conflict(PathBuf, PathBuf),
     #[error("{} stays, because it is not the version that the command got; the command's version is {}; yours was not sent, and `!/{}` in .allotignore sends an ignored file", .0.display(), .1.display(), .0.display())]
     Unsent(PathBuf, PathBuf),
+    #[error("{} stays, because it belongs to another user, and you may not write it; the command's version is {}", .0.display(), .1.display())]
+    Denied(PathBuf, PathBuf),
     #[error("{} is unchanged, because its command failed; that command's version is {}", .0.display(), .1.display())]
     Failed(PathBuf, PathBuf),
     #[error("{} is saved as {}, because a command may not add to the hidden files of a home directory or to .ssh", .0.display(), .1.display())]

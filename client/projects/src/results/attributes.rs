@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 
-use rustix::fs::{FileType, Gid, OFlags, XattrFlags};
+use rustix::fs::{AtFlags, FileType, Gid, OFlags, XattrFlags};
 
 use crate::archive::ResultHeader;
 use crate::files::{self, FileStamp, UMASK};
@@ -45,15 +45,26 @@ pub(super) fn set_mode(file: &File, header: &ResultHeader, own: Option<u32>) -> 
     let is_directory = FileType::from_raw_mode(header.mode).is_dir();
     let needed = if is_directory { 0o700 } else { 0o400 };
     let (mode, base) = (header.mode | needed, header.base_mode);
-    // The creation has applied the umask, or a default ACL in its place.
-    let is_right = own.or(base).is_none() && mode & (0o200 | TASK_UMASK) == 0o200;
-    if !is_right {
+    let created = FileStamp::of(file)?.mode;
+    // A default ACL decides in the place of the umask.
+    let has_acl = own.or(base).is_none() && (created ^ (mode & !*UMASK)) & 0o077 != 0;
+    let mode = match has_acl {
+        true => mode & 0o700 | created & 0o077,
+        false => merged_mode(mode, base, own, *UMASK),
+    };
+    if mode != created & 0o777 {
         // A directory's setgid bit gives its files their group.
-        let kept = FileStamp::of(file)?.mode & if is_directory { 0o3000 } else { 0 };
-        let mode = merged_mode(mode, base, own, *UMASK) | kept;
-        let _has_no_modes = rustix::fs::fchmod(file, rustix::fs::Mode::from_raw_mode(mode));
+        let kept = created & if is_directory { 0o3000 } else { 0 };
+        let _has_no_modes = rustix::fs::fchmod(file, rustix::fs::Mode::from_raw_mode(mode | kept));
     }
     Ok(())
+}
+
+/// Whether a directory's entry has another owner than the draft beside it.
+pub(super) fn is_foreign(directory: &File, name: &[u8], draft: &[u8]) -> bool {
+    let owner =
+        |name| rustix::fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW).map(|it| it.st_uid);
+    owner(name).is_ok_and(|it| owner(draft) != Ok(it))
 }
 
 /// Programs look for their newest file. The agent's clock may be ahead, so no time is moved forward.

@@ -265,6 +265,10 @@ impl ResultDelivery<'_> {
                 &contents,
             )
         });
+        let is_denied = placed
+            .as_ref()
+            .is_ok_and(|it| it != name && attributes::is_foreign(&directory, name, it))
+            && files::open_entry(&directory, name, OFlags::RDWR).is_err();
         let _already_renamed = remove_draft();
         let placed = files::join(&directory_path, &placed?);
         if placed != header.path {
@@ -282,6 +286,7 @@ impl ResultDelivery<'_> {
                 None if FileStamp::at(&directory, name).is_ok_and(is_directory) => {
                     ResultNote::Directory
                 }
+                None if is_denied && !is_sent_as_file() => ResultNote::Denied,
                 None if has_journal => ResultNote::Journal,
                 None if is_outside || is_sent_as_file() => ResultNote::Outside,
                 None if header.base.is_none()

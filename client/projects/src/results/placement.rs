@@ -242,6 +242,12 @@ impl ResultDelivery<'_> {
         header: &ResultHeader,
         contents: &[u8],
     ) -> io::Result<Vacancy> {
+        // A rename needs no permission for the file, and would take it from its owner.
+        let is_foreign =
+            existing.stamp.kind().is_file() && attributes::is_foreign(directory, name, &self.draft);
+        if is_foreign && files::open_entry(directory, name, OFlags::RDWR).is_err() {
+            return Ok(Vacancy::Blocked);
+        }
         self.remove_journals(directory, directory_path, name);
         if placement == Placement::KeepEarlier {
             // That fails behind a link or a mount, where both versions then stay side by side.
@@ -266,7 +272,9 @@ impl ResultDelivery<'_> {
         let is_seen = placement == Placement::ReplaceSeen;
         let file = match files::extend(directory, name, &self.draft)? {
             Some(file) => file,
-            None if is_seen && is_writable && self.directory.caller.is_some_and(is_open) => {
+            None if is_foreign && are_files
+                || is_seen && is_writable && self.directory.caller.is_some_and(is_open) =>
+            {
                 self.overwrite_seen(directory, directory_path, name)?
             }
             None => {

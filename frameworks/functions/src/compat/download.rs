@@ -63,6 +63,7 @@ impl Downloads {
             .extend(self.files.notes.drain(..).filter_map(|note| match note {
                 ResultNote::Conflict(path, other)
                 | ResultNote::Unsent(path, other)
+                | ResultNote::Denied(path, other)
                 | ResultNote::Hidden(path, other)
                 | ResultNote::Directory(path, other)
                 | ResultNote::Outside(path, other)
