@@ -33,6 +33,8 @@ class Stage:
     named: str | None
     # The user deletes this file while the command runs.
     deleted: str | None = None
+    # The user adds this line to the program, and starts it again.
+    setting: str | None = None
 
 
 class Case:
@@ -124,3 +126,15 @@ class Case:
         yield from self.attribute_stages()
         verb, path, kind = rng.choice(["rewrite", "rewrite", "stash"]), rng.choice(FILES), rng.choice(["hold", "remove"])
         yield Stage([[verb, "relative", path]], [path], [], kind if kind in interruptions else None, path)
+        yield from self.outside_stages()
+
+    def outside_stages(self):
+        """Without any ignore file, the programs use directories that only the agent or only the user has."""
+        rng = self.rng
+        self.sh("rm -f .gitignore .allotignore lib/.gitignore .git/info/exclude")
+        path = rng.choice(FILES)
+        yield Stage([["park", "relative", path]], [path], [], None, path)
+        table = rng.choice([self.outside.with_name("tables"), self.top.with_name("tables")]) / "rates.txt"
+        self.write(table)
+        setting = f'TABLE = "{rng.choice([table, table.with_name("*.txt")])}"'
+        yield Stage([["read", "relative", str(table)], ["write", "relative", path]], [path], [], None, path, setting=setting)

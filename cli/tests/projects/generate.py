@@ -124,8 +124,10 @@ class Comparison:
         kept, local_lines = lines_of(after), [lines_of(it) for it in locals_]
         for line, path in lines_of(edited).items():
             was_seen = sizes_seen is None or len(edited[path]) in sizes_seen
-            # An interruption destroys this locally too, but there only the user causes one.
-            may_go = was_seen and steps[0][0] != "rewrite" and any(line not in it for it in local_lines)
+            # An interruption destroys this locally too, but there only the user causes one. A local
+            # program also has the user's /tmp, and the user's files outside the project.
+            is_at_risk = steps[0][0] in ("rewrite", "park") or Path(steps[0][2]).is_absolute()
+            may_go = was_seen and not is_at_risk and any(line not in it for it in local_lines)
             self.require(line in kept or may_go, "a user's file is lost", path)
         for path in self.case.protected:
             path = str((self.case.top / path).resolve().relative_to(self.base))
@@ -174,6 +176,11 @@ class Experiment:
         return local.finish()[0][item], read_tree(copy)
 
     def run_stage(self, name, stage):
+        if stage.setting:
+            with (self.case.top / "program.py").open("a") as file:
+                print(stage.setting, file=file)
+            self.door.close()
+            self.door = type(self.door)(self.case, self.environment)
         case, door = self.case, self.door
         for path in stage.edits_before:
             case.write(path)

@@ -7,6 +7,7 @@ import shutil
 import signal
 import sqlite3
 import sys
+import tempfile
 import time
 import types
 from pathlib import Path
@@ -102,6 +103,9 @@ def perform(verb, path, text, replaced, written, databases):
         archive = Path(ARCHIVES[verb])
         archive.mkdir(parents=True, exist_ok=True)
         (shutil.copy if verb == "truncate" else shutil.move)(path, archive / path.name)
+    if verb == "park":
+        with tempfile.TemporaryDirectory(dir="/tmp") as directory:
+            shutil.move(path, directory)
     if verb == "rename":
         draft = path.with_name(path.name + ".new")
         draft.write_text(text)

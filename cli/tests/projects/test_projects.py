@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -323,15 +324,27 @@ class Commands(Cluster):
         printed, _ = self.sh("allot map sh go.sh ::: a; allot map sh go.sh ::: b; cat out* | sort | xargs; test ! -e .allot-replaced")
         self.assertEqual(printed, "a b mine\n")
 
-    def test_a_replaced_file_is_kept_privately_only_if_a_copy_of_it_may_be_missing(self):
+    def test_a_replaced_file_is_kept_privately_with_a_note_only_if_a_copy_of_it_may_be_missing(self):
         self.write("log", "mine\n")
         self.write("data", "old\n")
-        _, said = self.sh("allot run -- sh -c 'echo new > data; touch .backup.part'; rm .backup.part; test ! -e .allot-replaced")
-        self.assertNotIn("note", said)
+        printed, said = self.sh("allot run -- sh -c 'echo new > data; touch .backup.part'; rm .backup.part; cat .allot-replaced/*/data*")
+        self.assertEqual((printed, "note" in said), ("old\n", False))
         _, said = self.sh("allot run -- sh -c 'mv log ..; touch log'")
         self.assertIn("log is replaced; its earlier version stays in .allot-replaced/", said)
         printed, _ = self.sh("cat .allot-replaced/*/log.~*~; stat -c %a .allot-replaced/* | uniq")
         self.assertEqual(printed, "mine\n700\n")
+
+    def test_a_map_keeps_what_it_replaces_except_for_its_own_inputs(self):
+        printed, _ = self.sh("""echo old | tee a b > aa; allot map 'echo new > {}; [ {} = b ] || echo new > aa' ::: ./a b
+            cat a b aa | xargs; ls .allot-replaced/*""")
+        self.assertEqual(printed, "new new new\naa.~1~\n")
+
+    def test_an_absolute_path_gets_a_note_only_if_the_agent_lacks_it(self):
+        self.sh("mkdir ../tables; touch ../tables/a.csv ../b.csv")
+        for path, name in [("$HOME/tables/*.csv", "tables"), ("~/b.csv", "b.csv"), ("~/none", None), ("/var/tmp", None), ("~/.cache/x", None)]:
+            self.write("go.sh", f"cat {path}; true")
+            _, said = self.sh("allot run -- sh go.sh")
+            self.assertEqual(re.findall(r"mentions \S*/(\S+), which its agent does not have", said), [name] if name else [], said)
 
     def test_a_command_can_delete_earlier_results_but_no_file_of_the_user(self):
         self.write("make.sh", "mkdir -p d/e kept; touch a edited d/e/b kept/c")
@@ -795,6 +808,6 @@ class Executor(Cluster):
                     with dask.annotate(workers=second):
                         read = dask.delayed(lambda it: Path(it).read_text())(written)
                     assert read.compute(optimize_graph=False) == str(n)
-            print(list(Path().rglob("*~")))
+            print([it for it in Path().rglob("*~") if it.parts[0] != ".allot-replaced"])
             """)
         self.assertEqual(printed, "100\n2000\n[]\n")

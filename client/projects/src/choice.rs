@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::command::NamedPaths;
+use crate::scripts::absolute_in_scripts;
 use crate::selection::{ExcessiveSize, ProjectError, Selection};
 
 /// The mode bits of a directory in which all users write, such as `/tmp`.
@@ -58,6 +59,15 @@ impl ProjectRequest {
     /// # Errors
     /// The directory cannot be read, or it [is required](Self::is_required) and too large.
     pub fn choose(&self) -> Result<ProjectChoice, ProjectError> {
+        let mut choice = self.select()?;
+        if let Some(selection) = &mut choice.selection {
+            let scripts = (&*self.current, &self.named.paths);
+            selection.mentioned = absolute_in_scripts(&selection.root, &self.named.line, scripts);
+        }
+        Ok(choice)
+    }
+
+    fn select(&self) -> Result<ProjectChoice, ProjectError> {
         if let Some(directory) = &self.directory {
             return self.choose_in(directory);
         }

@@ -46,6 +46,8 @@ pub struct NamedPaths {
     pub has_program: bool,
     /// A file that it names through `..`, or a path that one of its scripts names so.
     pub outside: Option<PathBuf>,
+    /// Its words, with a space between them.
+    pub(crate) line: Vec<u8>,
 }
 
 impl NamedPaths {
@@ -71,6 +73,7 @@ impl NamedPaths {
             paths,
             has_program,
             outside: outside.map(Path::to_owned).or(in_scripts),
+            line: words.join(&b' '),
         }
     }
 }

@@ -77,25 +77,10 @@ pub(crate) mod delivery {
         directory.follows_deletions = false;
         let report = directory.unpack(archive, origin)?;
         let notes = report.notes.into_iter().filter_map(|note| match note {
-            ResultNote::Conflict(path, other)
-            | ResultNote::Failed(path, other)
-            | ResultNote::Unsent(path, other)
-            | ResultNote::Denied(path, other)
-            | ResultNote::Hidden(path, other)
-            | ResultNote::Directory(path, other)
-            | ResultNote::Outside(path, other)
-            | ResultNote::Journal(path, other)
-            | ResultNote::Blocked(path, other) => Some(DeliveryNote::Conflict(path, other)),
             ResultNote::NotDeleted(path) => Some(DeliveryNote::NotDeleted(path)),
             ResultNote::Skipped(path, cause) => Some(DeliveryNote::Skipped(path, cause)),
             ResultNote::More(n) => Some(DeliveryNote::More(n)),
-            ResultNote::Replaced { .. }
-            | ResultNote::Edited(_)
-            | ResultNote::Merged(_)
-            | ResultNote::Restored(_)
-            | ResultNote::Unlinked(_)
-            | ResultNote::MadeTwice(_)
-            | ResultNote::Remark(_) => None,
+            note => (note.into_versions()).map(|(path, other)| DeliveryNote::Conflict(path, other)),
         });
         Ok(DeliveryReport {
             n_files: report.n_files,

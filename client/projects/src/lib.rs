@@ -6,7 +6,7 @@
 //!   goes with it. [`selection`] lists the files, without the [`omission`]s and what `ignore_files`
 //!   exclude, with the help of `git` and within the limits of `size`. [`snapshot`] reads them into a
 //!   [`manifest`] of [`digest`]s with their `origin`, and `named_files` those of one input of a map.
-//!   `live` follows the later changes for an executor.
+//!   `live` follows the later changes for an executor, also those through `memory_maps`.
 //! - The queue and the agents store the contents in [`packs`]. A [`task`] says where to get them.
 //! - A `tracked` directory shows what a command has changed, and `watch` where to look. An agent's is
 //!   a [`checkout`] in a `place`. `collect` puts its changes into an `archive`, from which a job can
@@ -38,6 +38,7 @@ mod journals;
 mod leftovers;
 mod live;
 pub mod manifest;
+mod memory_maps;
 mod named_files;
 mod notes;
 pub mod omission;
@@ -73,7 +74,7 @@ pub mod internal {
     pub use crate::result_mark::{mark_result, result_origin};
     pub use crate::results::{ResultDelivery, ResultDirectory};
     pub use crate::resume::{INTERRUPTED_FILE, RESUMED_FILE, resume};
-    pub use crate::scripts::outside_in_scripts;
+    pub use crate::scripts::{MENTIONED_MAX, outside_in_scripts};
     pub use crate::size::lacks_results;
     pub use crate::tracked::{
         FileVersion, TIME_SHIFT_NS, TrackedTree, WHOLE, contents_of, open_result,

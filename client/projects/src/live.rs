@@ -12,8 +12,8 @@ use crate::digest::CHUNK_LEN;
 use crate::files::{self, FileStamp, as_path};
 use crate::ignore_files::{IgnoreFiles, is_ignore_file};
 use crate::manifest::PLACEHOLDER;
+use crate::memory_maps::MemoryMaps;
 use crate::omission::{self, OmissionCause};
-use crate::open_files::{may_have_maps_below, written_maps_below};
 use crate::selection::{ListedRules, ProjectError, Selection};
 use crate::snapshot::{Snapshot, read_entry};
 use crate::tracked::{FileVersion, WHOLE};
@@ -22,11 +22,6 @@ use crate::{ENTRIES_MAX, PROJECT_LEN_MAX};
 
 /// How many changed paths are named as left out. The caller's own log is often one of them.
 const LEFT_OUT_MAX: usize = 5;
-
-/// A larger memory map is read again only if its time has changed.
-const COMPARED_MAP_LEN_MAX: u64 = 16 << 20;
-/// Its type in `statfs`.
-const TMPFS: u32 = 0x0102_1994;
 
 /// A path that the workers have, or had.
 #[derive(Debug, Default)]
@@ -54,10 +49,8 @@ pub struct LiveProject {
     /// Without one, everything is listed each time.
     watcher: Option<DirectoryWatcher>,
     touched: BTreeSet<PathBuf>,
-    /// The process that submits the calls, and the files that it can write through a memory map,
-    /// each with the stamp that it had when it was last written to the disk.
-    caller: u32,
-    mapped: BTreeMap<PathBuf, Option<FileStamp>>,
+    /// Those of the process that submits the calls.
+    maps: MemoryMaps,
     /// The results that are not in the log yet. After a conflict, a worker has another version.
     delivered: BTreeSet<PathBuf>,
     started_ns: i64,
@@ -95,8 +88,7 @@ impl LiveProject {
             log: BTreeMap::new(),
             watcher: DirectoryWatcher::new(),
             touched: [PathBuf::new()].into(),
-            caller,
-            mapped: BTreeMap::new(),
+            maps: MemoryMaps::of(caller),
             delivered: BTreeSet::new(),
             started_ns: started_ns.cast_signed(),
             generation: 0,
@@ -120,37 +112,15 @@ impl LiveProject {
         self.generation
     }
 
-    /// A write through a memory map has no event.
     fn touch_maps(&mut self) {
         let root = &self.selection.root;
         if (self.watcher.as_mut()).is_none_or(DirectoryWatcher::take_opened) {
-            let paths = may_have_maps_below(self.caller, root)
-                .then(|| written_maps_below(self.caller, root));
-            let with_stamp =
-                |path: PathBuf| (path.clone(), self.mapped.get(&path).copied().flatten());
-            self.mapped = paths.into_iter().flatten().map(with_stamp).collect();
+            self.maps.refresh(root);
         }
-        for (path, synced) in &mut self.mapped {
-            let Some(known) = self.entries.get(path.as_os_str().as_bytes()) else {
-                continue;
-            };
-            let mut has_changed = || {
-                let file = File::open(root.join(path)).ok()?;
-                let stamp = Some(FileStamp::of(&file).ok()?);
-                // Only a write to a page that is on a disk changes the file's time.
-                let is_in_memory =
-                    u32::try_from(rustix::fs::fstatfs(&file).ok()?.f_type) == Ok(TMPFS);
-                let has_changed = std::mem::replace(synced, stamp) != stamp;
-                if has_changed {
-                    file.sync_data().ok()?;
-                }
-                Some(is_in_memory || has_changed)
-            };
-            if known.version.len <= COMPARED_MAP_LEN_MAX || has_changed().unwrap_or(true) {
-                self.has_news = true;
-                self.touched.insert(path.clone());
-            }
-        }
+        let len_of = |path: &Path| Some(self.entries.get(path.as_os_str().as_bytes())?.version.len);
+        let changed = self.maps.take_changed(root, len_of);
+        self.has_news |= !changed.is_empty();
+        self.touched.extend(changed);
     }
 
     fn take_events(&mut self) {

@@ -57,6 +57,24 @@ pub enum ResultNote {
     More(usize),
 }
 
+impl ResultNote {
+    /// The path that the command has written and the one that its version has got, if they differ.
+    pub fn into_versions(self) -> Option<(PathBuf, PathBuf)> {
+        match self {
+            Self::Conflict(path, other)
+            | Self::Unsent(path, other)
+            | Self::Denied(path, other)
+            | Self::Failed(path, other)
+            | Self::Hidden(path, other)
+            | Self::Blocked(path, other)
+            | Self::Directory(path, other)
+            | Self::Outside(path, other)
+            | Self::Journal(path, other) => Some((path, other)),
+            _ => None,
+        }
+    }
+}
+
 fn with_others(n: usize) -> String {
     match n {
         0 => String::new(),

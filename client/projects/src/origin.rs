@@ -74,15 +74,19 @@ pub struct ProjectOrigin {
     /// Whether the user's umask lets the group write. That of a task then does too.
     #[serde(default)]
     pub is_group_writable: bool,
+    /// The absolute paths outside it that the user has, and that its command may need.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mentioned: Vec<String>,
 }
 
 impl ProjectOrigin {
-    pub(crate) fn of(root: &Path, is_whole: bool) -> Option<Self> {
+    pub(crate) fn of(root: &Path, is_whole: bool, mentioned: Vec<String>) -> Option<Self> {
         Some(Self {
             directory: DirectoryIdentity::of(root.to_owned())?,
             host: kernel_value("hostname"),
             is_whole,
             is_group_writable: *crate::files::UMASK & 0o020 == 0,
+            mentioned,
         })
     }
 

@@ -186,6 +186,16 @@ impl ProjectPlace {
         self.add_outside(PathBuf::new(), "..".into());
     }
 
+    /// Tells the user that the task lacks these paths, which its command mentions.
+    pub fn add_missing(&mut self, paths: &[String]) {
+        if !paths.is_empty() {
+            self.remarks.push(format!(
+                "the command mentions {}, which its agent does not have; if it needs that, move it into the project, or send a larger one with --project",
+                enumerate(paths)
+            ));
+        }
+    }
+
     /// Takes the present state as the one before any command. `root` is the copy.
     pub fn begin(&mut self, sandbox: &File, root: &File) {
         for directory in &mut self.outside {

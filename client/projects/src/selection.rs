@@ -73,6 +73,8 @@ pub struct Selection {
     /// The links that are sent as the directories that they lead to.
     pub(crate) followed: BTreeSet<PathBuf>,
     pub(crate) is_whole: bool,
+    /// The absolute paths outside it that its command may need.
+    pub(crate) mentioned: Vec<String>,
 }
 
 /// The rules of each directory that was listed.
@@ -206,6 +208,7 @@ impl Selection {
             omitted: BTreeMap::new(),
             followed: BTreeSet::new(),
             is_whole: false,
+            mentioned: Vec::new(),
         }
     }
 

@@ -45,6 +45,7 @@ impl Snapshot {
             entries: selected,
             mut omitted,
             is_whole,
+            mentioned,
             ..
         } = selection;
         let mut cache = cache.and_then(|directory| DigestCache::open(directory, &root).ok());
@@ -64,7 +65,7 @@ impl Snapshot {
                 ..ManifestEntry::default()
             });
         }
-        let origin = ProjectOrigin::of(&root, is_whole);
+        let origin = ProjectOrigin::of(&root, is_whole, mentioned);
         entries[0].origin = origin.and_then(|it| serde_json::to_string(&it).ok());
         let manifest = Manifest::new(entries)?;
         Ok(Self {

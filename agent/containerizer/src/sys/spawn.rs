@@ -456,12 +456,10 @@ fn become_task(context: &SpawnContext<'_>) -> SpawnStage {
     if is_id_mapped && !enter_sandbox(plan) {
         return SpawnStage::Directory;
     }
-    unsafe { libc::umask(0o022) };
+    unsafe { libc::umask(plan.umask) };
     if !redirect_input(context) || !redirect_outputs(context) {
         return SpawnStage::Output;
     }
-    // The umask above is for its output files, which only the task may change.
-    unsafe { libc::umask(plan.umask) };
     let enter_working_dir = || {
         let directory = plan.working_dir.as_ref();
         directory.is_none_or(|directory| unsafe { libc::chdir(directory.as_ptr()) } == 0)

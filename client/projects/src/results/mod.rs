@@ -1,10 +1,12 @@
 //! Writes a command's results into the user's directory, for every kind of command.
 //!
 //! `placement` gives a result the name of the version that its command got, or of an earlier result.
-//! Otherwise both versions stay. `removal` keeps what loses its name, and `attributes` sets modes and
-//! times. `edits` finds the inputs that are newer than they look. Repeating a delivery changes nothing.
+//! Otherwise both versions stay, and `displaced` says why. `removal` keeps what loses its name, and
+//! `attributes` sets modes and times. `edits` finds the inputs that are newer than they look.
+//! Repeating a delivery changes nothing.
 
 mod attributes;
+mod displaced;
 mod edits;
 mod placement;
 mod removal;
@@ -18,6 +20,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
+use self::displaced::DisplacedResult;
 use crate::archive::{self, EntryData, ResultHeader};
 use crate::delivery::{DeliveryError, ResultOrigin};
 use crate::digest::read_chunks;
@@ -64,6 +67,8 @@ pub struct ResultDelivery<'a> {
     origin: &'a ResultOrigin,
     /// Whether the results replace nothing, so that the command can run again on its inputs.
     pub is_of_failure: bool,
+    /// Whether the next file is an input of a map's command, which may edit it in place.
+    pub is_input: bool,
     /// The name of a file until it is complete.
     draft: Vec<u8>,
     /// The directories that have new entries.
@@ -110,6 +115,7 @@ impl ResultDirectory {
             directory: self,
             origin,
             is_of_failure: false,
+            is_input: false,
             draft: format!("{TEMPORARY_PREFIX}{label}-{submitted_ns}.part").into_bytes(),
             changed: BTreeSet::new(),
             journals: BTreeMap::new(),
@@ -272,31 +278,18 @@ impl ResultDelivery<'_> {
         let _already_renamed = remove_draft();
         let placed = files::join(&directory_path, &placed?);
         if placed != header.path {
-            let is_directory = |it: Option<FileStamp>| it.is_some_and(|it| it.kind().is_dir());
-            let is_sent_as_file = || {
-                let target = files::read_link(&directory, name).ok();
-                kind.is_file() && header.base_mode.is_some() && target.is_some()
+            let displaced = DisplacedResult {
+                header,
+                placed: &placed,
+                existing: FileStamp::at(&directory, name).ok().flatten(),
+                submitted_ns: self.origin.submitted_ns.cast_signed(),
+                is_guarded: guarded.is_some(),
+                is_of_failure: self.is_of_failure,
+                is_denied,
+                has_journal,
+                is_outside,
             };
-            let submitted_ns = self.origin.submitted_ns.cast_signed();
-            let is_old = |it: Option<FileStamp>| it.is_some_and(|it| it.changed_ns < submitted_ns);
-            let note = match guarded {
-                Some(_) => ResultNote::Hidden,
-                None if directory_path != parent => ResultNote::Blocked,
-                None if self.is_of_failure => ResultNote::Failed,
-                None if FileStamp::at(&directory, name).is_ok_and(is_directory) => {
-                    ResultNote::Directory
-                }
-                None if is_denied && !is_sent_as_file() => ResultNote::Denied,
-                None if has_journal => ResultNote::Journal,
-                None if is_outside || is_sent_as_file() => ResultNote::Outside,
-                None if header.base.is_none()
-                    && FileStamp::at(&directory, name).is_ok_and(is_old) =>
-                {
-                    ResultNote::Unsent
-                }
-                None => ResultNote::Conflict,
-            };
-            self.report.note(note(path, as_path(&placed).to_owned()));
+            self.report.note(displaced.note());
         }
         // A package manager may link thousands of files.
         if header.is_linked && !std::mem::replace(&mut self.has_noted_link, true) {

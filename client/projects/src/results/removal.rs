@@ -145,8 +145,7 @@ impl ResultDelivery<'_> {
         Ok(())
     }
 
-    /// Keeps the version that the command got, if that may be needed. With a hard link, a
-    /// reader never misses its name.
+    /// Keeps the version that the command got. With a hard link, a reader never misses its name.
     pub(super) fn keep_seen(
         &mut self,
         directory: &File,
@@ -191,11 +190,13 @@ impl ResultDelivery<'_> {
         file.set_len(len).map(|()| file)
     }
 
+    /// Nothing shows that a command has moved a file to its agent's `/tmp`, or has missed an input.
+    /// But a map's inputs can have any size, and GNU parallel leaves no copies of them.
     const fn keeps_seen(&self) -> bool {
-        self.directory.is_incomplete || self.directory.has_ignore_file
+        !self.is_input || self.directory.is_incomplete || self.directory.has_ignore_file
     }
 
-    /// Most projects have an ignore file, which alone is no reason for a note after each run.
+    /// Most commands replace a file, which alone is no reason for a note.
     fn note_seen(&mut self, path: &[u8], kept: &[u8]) {
         if self.directory.is_incomplete {
             self.note_replaced(path, false, kept);

@@ -61,25 +61,12 @@ impl Downloads {
         let rest = self.files.extract(body, (number, is_success), is_whole);
         self.notes
             .extend(self.files.notes.drain(..).filter_map(|note| match note {
-                ResultNote::Conflict(path, other)
-                | ResultNote::Unsent(path, other)
-                | ResultNote::Denied(path, other)
-                | ResultNote::Hidden(path, other)
-                | ResultNote::Directory(path, other)
-                | ResultNote::Outside(path, other)
-                | ResultNote::Journal(path, other)
-                | ResultNote::Blocked(path, other) => Some(DownloadNote::Conflict(path, other)),
                 ResultNote::Failed(path, other) => Some(DownloadNote::Failed(path, other)),
                 ResultNote::NotDeleted(path) => Some(DownloadNote::NotDeleted(path)),
                 ResultNote::Skipped(path, _) => Some(DownloadNote::Skipped(path)),
-                ResultNote::Replaced { .. }
-                | ResultNote::Edited(_)
-                | ResultNote::Merged(_)
-                | ResultNote::Restored(_)
-                | ResultNote::Unlinked(_)
-                | ResultNote::MadeTwice(_)
-                | ResultNote::Remark(_)
-                | ResultNote::More(_) => None,
+                note => {
+                    (note.into_versions()).map(|(path, other)| DownloadNote::Conflict(path, other))
+                }
             }));
         rest
     }

@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use allotment_projects::internal::{ProjectOrigin, ProjectPlace};
+use allotment_projects::internal::{MENTIONED_MAX, ProjectOrigin, ProjectPlace};
 use nix::sys::statfs::{AUTOFS_SUPER_MAGIC, statfs};
 
 use crate::protocol::messages::ProjectMount;
@@ -39,6 +39,25 @@ pub(crate) struct TaskFileSystem {
     pub(crate) root: TaskRoot,
     /// The absolute mount points of its volumes.
     pub(crate) volumes: Vec<PathBuf>,
+}
+
+impl TaskFileSystem {
+    /// Whether the task certainly lacks an absolute path. A volume may have anything.
+    fn lacks(&self, path: &Path) -> bool {
+        let is_in = |layer: &PathBuf| {
+            let relative = path.strip_prefix("/").unwrap_or(path);
+            layer.join(relative).symlink_metadata().is_ok()
+        };
+        let overlaps = |volume: &PathBuf| path.starts_with(volume) || volume.starts_with(path);
+        !self.volumes.iter().any(overlaps)
+            && match &self.root {
+                TaskRoot::Image(layers) => !layers.iter().any(is_in),
+                TaskRoot::Host {
+                    has_private_tmp: true,
+                } if path.starts_with("/tmp") => path != Path::new("/tmp"),
+                TaskRoot::Host { .. } | TaskRoot::Shared => !path.exists(),
+            }
+    }
 }
 
 /// How a task gets its project at the user's path.
@@ -85,6 +104,13 @@ pub(super) fn prepare(
     sandbox: SandboxPaths<'_>,
     place: &mut ProjectPlace,
 ) -> Option<ProjectPlacement> {
+    let mentioned = origin
+        .iter()
+        .flat_map(|it| &it.mentioned)
+        .take(MENTIONED_MAX);
+    place.add_missing(&Vec::from_iter(
+        mentioned.filter(|it| task.lacks(it.as_ref())).cloned(),
+    ));
     match origin.map(|it| (it, try_prepare(it, task, sandbox, place))) {
         Some((origin, Ok(placement))) => {
             place.mounted_at = Some(origin.path().to_owned());
