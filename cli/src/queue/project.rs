@@ -329,7 +329,8 @@ fn summary(snapshot: &Snapshot, sent_len: u64) -> String {
     if lacks_results(snapshot) {
         line += "; ignored results are sent only up to 1 MiB each and 16 MiB together";
     }
-    if !omitted.is_empty() {
+    let may_be_sent = |it| !matches!(it, OmissionCause::Unreadable | OmissionCause::SpecialFile);
+    if omitted.iter().any(|(cause, _)| may_be_sent(*cause)) {
         line += "; a line `!PATH` in .allotignore sends one";
     }
     line

@@ -26,7 +26,8 @@ def read_tree(base):
     """The text of each file by its path. Git's own files are those of the generator's choice only."""
     files = {}
     for directory, directories, names in os.walk(base):
-        directories[:] = [it for it in directories if it not in ("__pycache__", "objects", "hooks", "allotment")]
+        skipped = ("projects", "runs") if directory.endswith(".cache/allotment") else ("__pycache__", "objects", "hooks")
+        directories[:] = [it for it in directories if it not in skipped]
         for path in (Path(directory, it) for it in names + directories if not it.endswith(".py")):
             if path.is_symlink():
                 files[str(path.relative_to(base))] = f"link to {path.readlink()}"

@@ -4,6 +4,7 @@ import itertools
 import os
 import re
 import shutil
+import struct
 import subprocess
 import sys
 import tempfile
@@ -179,7 +180,7 @@ class Commands(Cluster):
         for pattern, has_note in [("data/raw/*", True), ("data/raw/a.csv", False)]:
             self.write("go.sh", f"cat {pattern} > sum; touch data/raw/new")
             for command in ["run -- sh go.sh", "job run --wait -- sh go.sh", "map sh go.sh ::: 1"]:
-                printed, said = self.sh(f"echo good > sum; allot {command} >&2; cat .allot-replaced/*/sum*; rm -r .allot-replaced data/raw/new")
+                printed, said = self.sh(f"echo good > sum; allot {command} >&2; find ~ -name 'sum.~*' -exec cat {{}} ';' -delete; rm data/raw/new")
                 self.assertEqual((printed, "listed data/raw/" in said, "is replaced" in said), ("good\n", has_note, has_note), said)
 
     def test_commands_that_take_the_same_numbered_directory_get_a_note(self):
@@ -208,6 +209,7 @@ class Commands(Cluster):
         self.write("pool.py", "import allotment, count; allotment.Executor(1, cpus=0.1, mem=128).submit(int).result()")
         for command in ["allot run -- python3 count.py", "allot map python3 count.py ::: 1", "$PYTHON pool.py"]:
             self.assertIn("../data is not sent, because it is outside this directory", self.sh(command)[1])
+        self.assertIn('pass `project=".."`', self.sh("$PYTHON pool.py")[1])
         self.assertNotIn("not sent", self.sh("allot run --project .. -- python3 count.py")[1])
         self.assertIn("this directory is not sent", self.sh("""allot run -- python3 -c 'import glob; glob.glob("*.csv")' """)[1])
 
@@ -334,10 +336,42 @@ class Commands(Cluster):
         printed, _ = self.sh("cat .allot-replaced/*/log.~*~; stat -c %a .allot-replaced/* | uniq")
         self.assertEqual(printed, "mine\n700\n")
 
-    def test_a_map_keeps_what_it_replaces_except_for_its_own_inputs(self):
-        printed, _ = self.sh("""echo old | tee a b > aa; allot map 'echo new > {}; [ {} = b ] || echo new > aa' ::: ./a b
-            cat a b aa | xargs; ls .allot-replaced/*""")
-        self.assertEqual(printed, "new new new\naa.~1~\n")
+    def test_a_map_keeps_the_inputs_that_it_edits(self):
+        printed, _ = self.sh("echo old > a; allot map 'echo new > {}' ::: a; ls -A; cat a ~/.cache/allotment/map/.allot-replaced/*/$PWD/a*")
+        self.assertEqual(printed, "a\nnew\nold\n")
+
+    def test_a_path_outside_is_found_in_the_files_that_a_command_reads(self):
+        self.sh("mkdir -p ../data lib; touch ../data/a; echo 'python3 -c \"import lib.conf\"' > go.sh; echo 'sh ./go.sh' > outer.sh")
+        for text, note in [("'../data'", "../data is not sent"), ("# '../data'", ""), ("'/tmp/kept.txt'", "its /tmp is not yours"), ("'/tmp/a%d'", "")]:
+            self.write("lib/conf.py", text)
+            for command in ["run -- sh outer.sh", "job run --wait -- sh outer.sh", "map sh outer.sh ::: 1"]:
+                said = self.sh(f"allot {command}")[1]
+                self.assertEqual((note in said, "is not sent" in said or "mentions" in said), (True, bool(note)), said)
+        self.assertIn("../data is not sent", self.sh("echo 'all: ../data/a' > Makefile; allot run --project . -- true")[1])
+
+    def test_deliveries_to_a_file_of_another_user_take_turns(self):
+        self.write("go.sh", "yes $1 | head -c 8000000 > big")
+        printed, _ = self.sh(f"""for n in 1 2 3 4; do echo old > big; chown 77 big; chmod 666 big
+            for it in A B; do {" ".join(AS_USER)} allot run --cpus 0.1 -- sh go.sh $it >&2 & done; wait
+            for it in big* .allot-replaced/*/big*; do uniq $it; done | sort | xargs; rm -r big* .allot-replaced; done""")
+        self.assertEqual(printed, "A B old\n" * 4)
+
+    def test_a_file_that_cannot_be_kept_stays_and_an_open_one_keeps_its_writer(self):
+        printed, said = self.sh(f"""echo old > a; mkdir .allot-replaced; chown 77 .allot-replaced
+            {" ".join(AS_USER)} allot run -- sh -c 'echo new > a'; cat a a.~*; rm -r .allot-replaced
+            chmod 2775 .; exec 3>> a; allot run -- sh -c 'echo new > a'; echo late >&3; cat a; stat -c %a .allot-replaced""")
+        self.assertEqual(printed, "old\nnew\nnew\nlate\n2775\n")
+        self.assertIn("a stays, because it cannot be replaced with a copy", said)
+
+    def test_a_default_acl_applies_to_new_files_only_and_a_closed_directory_holds_back_no_others(self):
+        self.sh("mkdir closed team; chown 77 closed; echo old > team/secret; chmod 640 team/secret")
+        # This is `setfacl -d -m u::rwx,u:77:rwx,g::rx,m::rwx,o::rx team`.
+        entries = [(1, 7, -1), (2, 7, 77), (4, 5, -1), (16, 7, -1), (32, 5, -1)]
+        os.setxattr(self.top / "team", "system.posix_acl_default", b"\2\0\0\0" + b"".join(struct.pack("<HHi", *it) for it in entries))
+        self.write("go.sh", "mkdir team/d; echo new | tee closed/f team/new > team/secret")
+        printed, said = self.sh(f"! {' '.join(AS_USER)} allot run -- sh go.sh; stat -c %a team/*; chown 0 closed; allot project fetch >&2")
+        self.assertEqual(printed, "775\n664\n640\n", said)
+        self.assertNotIn("system.posix_acl_access", os.listxattr(self.top / "team/secret"))
 
     def test_an_absolute_path_gets_a_note_only_if_the_agent_lacks_it(self):
         self.sh("mkdir ../tables; touch ../tables/a.csv ../b.csv")

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::command::NamedPaths;
-use crate::scripts::absolute_in_scripts;
+use crate::scripts::MentionedPaths;
 use crate::selection::{ExcessiveSize, ProjectError, Selection};
 
 /// The mode bits of a directory in which all users write, such as `/tmp`.
@@ -35,8 +35,13 @@ pub enum NotWhole {
     Home(PathBuf),
     #[error("the directory is not sent as a project: {0}; .allotignore leaves files out")]
     TooLarge(Box<ExcessiveSize>),
-    #[error("{} is not sent, because it is outside this directory; pass `--project ..`", .0.display())]
+    #[error("{} is not sent, because it is outside this directory; pass `--project {}`", .0.display(), upwards(.0).display())]
     Outside(PathBuf),
+}
+
+/// The leading `..` of a path.
+fn upwards(path: &Path) -> PathBuf {
+    path.iter().take_while(|it| *it == "..").collect()
 }
 
 /// What goes with a command.
@@ -61,8 +66,9 @@ impl ProjectRequest {
     pub fn choose(&self) -> Result<ProjectChoice, ProjectError> {
         let mut choice = self.select()?;
         if let Some(selection) = &mut choice.selection {
-            let scripts = (&*self.current, &self.named.paths);
-            selection.mentioned = absolute_in_scripts(&selection.root, &self.named.line, scripts);
+            let mentioned = MentionedPaths::find(selection, &self.current, &self.named);
+            selection.mentioned = mentioned.absolute;
+            choice.note = choice.note.or(mentioned.relative.map(NotWhole::Outside));
         }
         Ok(choice)
     }

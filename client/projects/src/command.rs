@@ -5,7 +5,6 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use crate::files::{as_path, split};
-use crate::scripts::outside_in_scripts;
 
 /// Programs whose first operand is a script. A version may follow the name, as in `python3.12`.
 const INTERPRETERS: [&str; 16] = [
@@ -44,7 +43,7 @@ pub struct NamedPaths {
     pub paths: BTreeSet<PathBuf>,
     /// Whether the command runs one of them, and so cannot work without it.
     pub has_program: bool,
-    /// A file that it names through `..`, or a path that one of its scripts names so.
+    /// A file that it names through `..`.
     pub outside: Option<PathBuf>,
     /// Its words, with a space between them.
     pub(crate) line: Vec<u8>,
@@ -62,7 +61,6 @@ impl NamedPaths {
         let (texts, programs) = (mentioned(words), programs(words));
         let mut paths = BTreeSet::from_iter(programs.iter().filter_map(existing));
         let has_program = !paths.is_empty();
-        let in_scripts = outside_in_scripts(directory, &paths);
         paths.extend(texts.iter().filter_map(existing));
         for pattern in shell_lines(words).flat_map(patterns) {
             paths.extend(matches(directory, &pattern).iter().filter_map(existing));
@@ -72,7 +70,7 @@ impl NamedPaths {
         Self {
             paths,
             has_program,
-            outside: outside.map(Path::to_owned).or(in_scripts),
+            outside: outside.map(Path::to_owned),
             line: words.join(&b' '),
         }
     }

@@ -287,3 +287,11 @@ pub(crate) fn is_same(directory: &File, a: &[u8], b: &[u8]) -> bool {
     };
     id(a).is_ok_and(|it| id(b) == Ok(it))
 }
+
+/// Allocates `len` bytes for a file, so that a full disk cannot stop its rewriting halfway.
+pub(crate) fn reserve(file: &File, len: u64) -> io::Result<()> {
+    match rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, len) {
+        Err(errno @ (rustix::io::Errno::NOSPC | rustix::io::Errno::DQUOT)) => Err(errno.into()),
+        _reserved_or_unsupported => Ok(()),
+    }
+}

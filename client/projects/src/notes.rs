@@ -14,8 +14,10 @@ pub enum ResultNote {
     Conflict(PathBuf, PathBuf),
     #[error("{} stays, because it is not the version that the command got; the command's version is {}; yours was not sent, and `!/{}` in .allotignore sends an ignored file", .0.display(), .1.display(), .0.display())]
     Unsent(PathBuf, PathBuf),
-    #[error("{} stays, because it belongs to another user, and you may not write it; the command's version is {}", .0.display(), .1.display())]
+    #[error("{} stays, because it belongs to another user, and you may not write it or change its mode; the command's version is {}", .0.display(), .1.display())]
     Denied(PathBuf, PathBuf),
+    #[error("{} stays, because it cannot be replaced with a copy in .allot-replaced ({}); the command's version is {}", .0.display(), .2, .1.display())]
+    Unkept(PathBuf, PathBuf, String),
     #[error("{} is unchanged, because its command failed; that command's version is {}", .0.display(), .1.display())]
     Failed(PathBuf, PathBuf),
     #[error("{} is saved as {}, because a command may not add to the hidden files of a home directory or to .ssh", .0.display(), .1.display())]
@@ -64,6 +66,7 @@ impl ResultNote {
             Self::Conflict(path, other)
             | Self::Unsent(path, other)
             | Self::Denied(path, other)
+            | Self::Unkept(path, other, _)
             | Self::Failed(path, other)
             | Self::Hidden(path, other)
             | Self::Blocked(path, other)

@@ -2,10 +2,52 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs::{self, Metadata};
+use std::fs::{self, File, Metadata, TryLockError};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::libc;
+use rustix::fs::OFlags;
+
+use crate::{files, origin};
+
+/// A program of the user's may hold a file's lock for as long as it likes, so the wait has an end.
+const LOCK_ATTEMPTS: u32 = 1000;
+const LOCK_INTERVAL: Duration = Duration::from_millis(10);
+/// The `libc` crate lacks it.
+const F_SETSIG: libc::c_int = 10;
+
+/// Keeps the deliveries of other processes from changing a file until the result is dropped.
+pub(crate) fn lock_file(directory: &File, name: &[u8]) -> Option<File> {
+    let file = files::open_entry(directory, name, OFlags::RDONLY).ok()?;
+    for _ in 0..LOCK_ATTEMPTS {
+        match file.try_lock() {
+            Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_INTERVAL),
+            locked => return locked.ok().map(|()| file),
+        }
+    }
+    None
+}
+
+/// Whether any process has this local file of the user's open for writing. The kernel then refuses a
+/// lease on it.
+#[expect(unsafe_code, reason = "leases have no safe wrapper")]
+pub(crate) fn has_writer(directory: &File, name: &[u8]) -> bool {
+    let Ok(file) = files::open_entry(directory, name, OFlags::RDONLY) else {
+        return false;
+    };
+    // SAFETY: the descriptor is open, and these commands take an integer.
+    let control =
+        |command, value: libc::c_int| unsafe { libc::fcntl(file.as_raw_fd(), command, value) };
+    // A writer that comes before the close causes a signal, and the default one would be fatal.
+    rustix::fs::fstatfs(&file).is_ok_and(|it| !origin::is_on_network(&it))
+        && control(F_SETSIG, libc::SIGURG) == 0
+        && control(libc::F_SETLEASE, libc::F_RDLCK) != 0
+        && nix::errno::Errno::last() == nix::errno::Errno::EAGAIN
+}
 
 /// The links to the open files of a process whose access, as a mode, has these bits of the `mask`.
 fn descriptors(process: u32, mask: u32, bits: u32) -> impl Iterator<Item = PathBuf> {

@@ -24,6 +24,10 @@ const NETWORK_FILE_SYSTEMS: [u32; 14] = [
     0x6573_5546,
 ];
 
+pub(crate) fn is_on_network(file_system: &rustix::fs::StatFs) -> bool {
+    u32::try_from(file_system.f_type).is_ok_and(|it| NETWORK_FILE_SYSTEMS.contains(&it))
+}
+
 /// Identifies a directory among machines. A path is not enough: each has its own `/usr`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryIdentity {
@@ -37,8 +41,7 @@ impl DirectoryIdentity {
     /// `None` if this process cannot reach the directory.
     pub fn of(path: PathBuf) -> Option<Self> {
         let metadata = path.join(".").metadata().ok()?;
-        let kind = u32::try_from(rustix::fs::statfs(&path).ok()?.f_type);
-        let is_remote = kind.is_ok_and(|it| NETWORK_FILE_SYSTEMS.contains(&it));
+        let is_remote = is_on_network(&rustix::fs::statfs(&path).ok()?);
         Some(Self {
             path,
             inode: metadata.ino(),

@@ -14,6 +14,7 @@ use crate::manifest::{Manifest, ManifestEntry};
 use crate::omission::{self, OmissionCause};
 use crate::origin::ProjectOrigin;
 use crate::result_mark;
+use crate::scripts::is_in_tmp;
 use crate::task::PROJECT_DIRECTORY;
 use crate::tracked::find_file;
 
@@ -186,12 +187,19 @@ impl ProjectPlace {
         self.add_outside(PathBuf::new(), "..".into());
     }
 
-    /// Tells the user that the task lacks these paths, which its command mentions.
-    pub fn add_missing(&mut self, paths: &[String]) {
-        if !paths.is_empty() {
+    /// Tells the user that the task does not have the user's version of these paths.
+    pub fn add_missing(&mut self, paths: impl Iterator<Item = String>) {
+        let (in_tmp, others): (Vec<_>, Vec<_>) = paths.partition(|it| is_in_tmp(it.as_ref()));
+        if !in_tmp.is_empty() {
             self.remarks.push(format!(
-                "the command mentions {}, which its agent does not have; if it needs that, move it into the project, or send a larger one with --project",
-                enumerate(paths)
+                "the command mentions {}, but its /tmp is not yours, so nothing there is sent or comes back",
+                enumerate(&in_tmp)
+            ));
+        }
+        if !others.is_empty() {
+            self.remarks.push(format!(
+                "the command mentions {}, which its agent does not have; to read or write that, move it into the project, or send a larger one with --project",
+                enumerate(&others)
             ));
         }
     }

@@ -1,14 +1,20 @@
-//! Finds what a command and its scripts may need from outside their directory. Nothing on the agent
+//! Finds what a command and its scripts may need from outside their project. Nothing on the agent
 //! can see a command look for a missing file.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
-use crate::files::as_path;
+use crate::command::NamedPaths;
+use crate::files::{self, as_path};
+use crate::selection::Selection;
 
+/// Programs read these without being told.
+pub(crate) const BUILD_FILES: [&[u8]; 4] = [b"GNUmakefile", b"Makefile", b"Snakefile", b"makefile"];
 const SCRIPTS_MAX: usize = 100;
 const SCRIPT_LEN_MAX: u64 = 256 << 10;
-/// How many absolute paths the client looks up.
+const TOTAL_LEN_MAX: u64 = 2 << 20;
+/// How many paths the client looks up.
 const CANDIDATES_MAX: usize = 200;
 /// How many of them an agent looks up.
 pub const MENTIONED_MAX: usize = 16;
@@ -17,76 +23,134 @@ const MACHINE_DIRECTORIES: [&str; 9] = [
     "/bin", "/dev", "/etc", "/lib", "/proc", "/run", "/sbin", "/sys", "/usr",
 ];
 
-/// The contents of those of these files that are small.
-fn texts(directory: &Path, scripts: &BTreeSet<PathBuf>) -> impl Iterator<Item = Vec<u8>> {
-    scripts.iter().take(SCRIPTS_MAX).filter_map(|script| {
-        let path = directory.join(script);
-        let is_small = path
-            .metadata()
-            .is_ok_and(|it| it.is_file() && it.len() <= SCRIPT_LEN_MAX);
-        is_small.then(|| std::fs::read(path).ok())?
+/// The paths outside a project that its command mentions.
+#[derive(Debug, Default)]
+pub(crate) struct MentionedPaths {
+    /// The first one that begins with `..`, and that the user has.
+    pub(crate) relative: Option<PathBuf>,
+    /// Those that the user has, and those in `/tmp`. A pattern or a new file stands for its directory.
+    pub(crate) absolute: Vec<String>,
+}
+
+fn is_in_path(byte: &u8) -> bool {
+    !byte.is_ascii() || byte.is_ascii_alphanumeric() || b"+-./@_".contains(byte)
+}
+
+/// The command's line, the small files that it names, and those that they name, without comments.
+fn texts(selection: &Selection, start: &[u8], named: &NamedPaths) -> Vec<Vec<u8>> {
+    let mut texts = vec![named.line.clone()];
+    let first = named.paths.iter().map(|it| it.as_os_str().as_bytes());
+    let mut pending =
+        VecDeque::from_iter(first.chain(BUILD_FILES).map(|it| files::join(start, it)));
+    let (mut known, mut room) = (BTreeSet::new(), TOTAL_LEN_MAX);
+    while let Some(path) = pending.pop_front().filter(|_| known.len() < SCRIPTS_MAX) {
+        let stamp = selection.entries.get(&path).map(|it| it.stamp);
+        let stamp = stamp.filter(|it| it.kind().is_file() && it.len <= SCRIPT_LEN_MAX.min(room));
+        let Some(stamp) = stamp.filter(|_| known.insert(path.clone())) else {
+            continue;
+        };
+        room -= stamp.len;
+        let text = std::fs::read(selection.root.join(as_path(&path))).unwrap_or_default();
+        if text.contains(&0) {
+            continue;
+        }
+        let lines = text.split_inclusive(|it| *it == b'\n');
+        let text =
+            Vec::from_iter(lines.filter(|it| !it.trim_ascii_start().starts_with(b"#"))).concat();
+        let is_word = |it: &&[u8]| it.iter().any(u8::is_ascii_alphabetic);
+        for word in BTreeSet::from_iter(text.split(|it| !is_in_path(it)).filter(is_word)) {
+            let word = word.strip_prefix(b"./").unwrap_or(word);
+            let module = word.iter().map(|it| if *it == b'.' { b'/' } else { *it });
+            let module = Vec::from_iter(module.chain(*b".py"));
+            for directory in [start, files::split(&path).0] {
+                let paths = [word, &module].map(|it| files::join(directory, it));
+                pending.extend(
+                    paths
+                        .into_iter()
+                        .filter(|it| selection.entries.contains_key(it)),
+                );
+            }
+        }
+        texts.push(text);
+    }
+    texts
+}
+
+/// The rest of each path that begins with `start`, and whether a variable continues it.
+fn paths_after<'a>(text: &'a [u8], start: &'a str) -> impl Iterator<Item = (&'a Path, bool)> {
+    let starts = memchr::memmem::find_iter(text, start.as_bytes());
+    let starts = starts.filter(|at| *at == 0 || b"\"' =<>\t\n".contains(&text[at - 1]));
+    starts.map(move |at| {
+        let rest = &text[at + start.len()..];
+        let (path, after) = rest.split_at(rest.iter().take_while(|it| is_in_path(it)).count());
+        let is_open = after.first().is_some_and(|it| b"$%{".contains(it));
+        (as_path(path), is_open || path.ends_with(b"XXX"))
     })
 }
 
-/// The rest of each path that begins with `start`.
-fn paths_after<'a>(text: &'a [u8], start: &'a str) -> impl Iterator<Item = &'a Path> {
-    let is_in_path =
-        |byte: &u8| !byte.is_ascii() || byte.is_ascii_alphanumeric() || b"+-./@_".contains(byte);
-    memchr::memmem::find_iter(text, start.as_bytes())
-        .filter(|at| *at == 0 || b"\"' =<>\t\n".contains(&text[at - 1]))
-        .filter_map(move |at| text[at + start.len()..].split(|it| !is_in_path(it)).next())
-        .map(as_path)
+impl MentionedPaths {
+    /// `current` is the directory in which the command has `named` its files.
+    pub(crate) fn find(selection: &Selection, current: &Path, named: &NamedPaths) -> Self {
+        let Ok(start) = current.strip_prefix(&selection.root) else {
+            return Self::default();
+        };
+        let texts = texts(selection, start.as_os_str().as_bytes(), named);
+        Self {
+            relative: relative(&texts, &selection.root, current),
+            absolute: absolute(&texts, &selection.root),
+        }
+    }
 }
 
-/// An entry of the parent directory that one of these scripts mentions.
-pub fn outside_in_scripts(directory: &Path, scripts: &BTreeSet<PathBuf>) -> Option<PathBuf> {
-    texts(directory, scripts).find_map(|text| {
-        (paths_after(&text, "../").filter_map(|it| it.iter().next()))
-            .filter(|it| !is_hidden(it.as_ref()) && Some(*it) != directory.file_name())
-            .map(|name| Path::new("..").join(name))
-            .find(|it| directory.join(it).exists())
-    })
+fn relative(texts: &[Vec<u8>], root: &Path, current: &Path) -> Option<PathBuf> {
+    let paths = texts.iter().flat_map(|it| paths_after(it, "../"));
+    let entries = paths.filter_map(|(rest, _)| {
+        let n_up = rest.iter().take_while(|it| *it == "..").count();
+        rest.iter().nth(n_up).filter(|it| !is_hidden(it.as_ref()))?;
+        Some(Path::new("..").join(PathBuf::from_iter(rest.iter().take(n_up + 1))))
+    });
+    let is_outside = |it: PathBuf| !it.starts_with(root) && !root.starts_with(it);
+    (BTreeSet::from_iter(entries)
+        .into_iter()
+        .take(CANDIDATES_MAX))
+    .find(|it| current.join(it).canonicalize().is_ok_and(is_outside))
 }
 
-/// The existing paths outside the project `root` that a command's `line` or its scripts mention by
-/// an absolute path. For a pattern or a new file, that is its directory.
-pub(crate) fn absolute_in_scripts(
-    root: &Path,
-    line: &[u8],
-    (directory, scripts): (&Path, &BTreeSet<PathBuf>),
-) -> Vec<String> {
+fn absolute(texts: &[Vec<u8>], root: &Path) -> Vec<String> {
     let mut starts = vec![("/", PathBuf::from("/"))];
     for start in ["~/", "$HOME/", "${HOME}/"] {
         starts.extend(std::env::home_dir().map(|home| (start, home)));
     }
     let is_outside = |path: &Path| {
-        let mut parts = path.components();
         !path.starts_with(root)
             && !root.starts_with(path)
             && !MACHINE_DIRECTORIES.iter().any(|it| path.starts_with(it))
-            && parts.all(|it| it != Component::ParentDir)
+            && path.components().all(|it| it != Component::ParentDir)
     };
     let mut candidates = BTreeSet::new();
-    for text in [line.to_owned()]
-        .into_iter()
-        .chain(texts(directory, scripts))
+    for (text, (start, top)) in texts
+        .iter()
+        .flat_map(|text| starts.iter().map(move |it| (text, it)))
     {
-        for (start, top) in &starts {
-            // Programs create their caches and settings if those are missing.
-            let paths = paths_after(&text, start).filter(|it| !is_hidden(it));
-            let paths = paths.map(|it| top.join(it)).filter(|it| is_outside(it));
-            candidates.extend(paths.take(CANDIDATES_MAX - candidates.len()));
-        }
+        // Programs create their caches and settings if those are missing.
+        let paths = paths_after(text, start).filter(|(it, _)| !is_hidden(it));
+        let paths = paths.map(|(it, is_open)| (top.join(it), is_open));
+        let paths = paths.filter(|(it, _)| is_outside(it));
+        candidates.extend(paths.take(CANDIDATES_MAX - candidates.len()));
     }
-    let existing = candidates.iter().filter_map(|path| {
-        let found = path.ancestors().take(2).find(|it| it.exists())?;
-        let found = PathBuf::from_iter(found);
+    let found = candidates.iter().filter_map(|(path, is_open)| {
+        let is_wanted = |it: &&Path| is_in_tmp(it) && !is_open || it.exists();
+        let found = PathBuf::from_iter(path.ancestors().take(2).find(is_wanted)?);
         is_outside(&found).then(|| found.into_os_string().into_string().ok())?
     });
-    let existing = BTreeSet::from_iter(existing);
-    existing.into_iter().take(MENTIONED_MAX).collect()
+    Vec::from_iter(BTreeSet::from_iter(found).into_iter().take(MENTIONED_MAX))
+}
+
+/// Whether it is directly in `/tmp`, where an agent's file of that name is not the user's.
+pub fn is_in_tmp(path: &Path) -> bool {
+    path.parent() == Some(Path::new("/tmp"))
 }
 
 fn is_hidden(path: &Path) -> bool {
-    path.as_os_str().as_encoded_bytes().starts_with(b".")
+    path.as_os_str().as_bytes().starts_with(b".")
 }

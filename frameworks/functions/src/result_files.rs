@@ -40,8 +40,8 @@ pub struct ResultFiles {
     followed_by_inputs: Arc<Mutex<BTreeSet<PathBuf>>>,
     /// The paths that commands have written, if later commands get them.
     pub(crate) written: Option<Vec<PathBuf>>,
-    /// The inputs of the next command, with a space between them.
-    pub inputs: Vec<u8>,
+    /// The directory outside the project for the replaced versions that get no note.
+    pub outside_store: Option<PathBuf>,
     /// The notes that many commands cause.
     remarks: BTreeSet<String>,
     /// The caller takes these, also after an error.
@@ -62,7 +62,7 @@ impl ResultFiles {
             followed: BTreeSet::new(),
             followed_by_inputs: Arc::default(),
             written: None,
-            inputs: Vec::new(),
+            outside_store: None,
             remarks: BTreeSet::new(),
             notes: Vec::new(),
             spool: Spool::default(),
@@ -93,7 +93,11 @@ impl ResultFiles {
             none => {
                 let root = File::open(&self.root);
                 let root = root.with_context(|| format!("cannot open {}", self.root.display()))?;
-                none.insert(ResultDirectory::new(&root)?)
+                let directory = none.insert(ResultDirectory::new(&root)?);
+                let project = self.root.canonicalize().ok();
+                let project = project.map(|it| PathBuf::from_iter(it.iter().skip(1)));
+                directory.outside_store = self.outside_store.take().zip(project);
+                directory
             }
         };
         let links = std::mem::take(
@@ -129,7 +133,6 @@ impl ResultFiles {
                     base_mode: file.base_mode,
                     is_linked: file.is_linked.unwrap_or_default(),
                 };
-                delivery.is_input = file.base.is_some() && is_among(&self.inputs, &file.path);
                 // Nothing keeps the other files for a second attempt.
                 let added = delivery.add(&header, &mut FileData(&mut records, Bytes::new()));
                 failure = failure.or_else(|| added.err());
@@ -162,15 +165,6 @@ impl ResultFiles {
         }
         Ok(printed)
     }
-}
-
-/// Whether one of these inputs is the path, with or without `./`.
-fn is_among(inputs: &[u8], path: &[u8]) -> bool {
-    memchr::memmem::find_iter(inputs, path).any(|at| {
-        let (before, after) = (&inputs[..at], &inputs[at + path.len()..]);
-        let before = before.strip_suffix(b"./").unwrap_or(before);
-        matches!((before, after), ([] | [.., b' '], [] | [b' ', ..]))
-    })
 }
 
 /// Lets an executor's calls see the later changes of its project, which has sent these links as

@@ -11,6 +11,24 @@ use crate::result_mark;
 
 /// A result has these permissions only if its command or the user's umask has asked for them.
 const TASK_UMASK: u32 = 0o022;
+const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
+
+/// The mode with which the command has probably created a file, before its umask. A default ACL
+/// ignores the umask, so the group of a shared directory can write such a file.
+pub(super) fn asked_mode(header: &ResultHeader) -> u32 {
+    let is_masked = *UMASK & TASK_UMASK == TASK_UMASK && header.mode & 0o266 == 0o244;
+    header.mode | if is_masked { TASK_UMASK } else { 0 }
+}
+
+/// Whether the file of another user can become this result. Only its owner can change its mode.
+pub(super) fn may_rewrite(directory: &File, name: &[u8], header: &ResultHeader) -> bool {
+    let is_file = FileType::from_raw_mode(header.mode).is_file();
+    !(is_file
+        && header
+            .base_mode
+            .is_some_and(|it| (it ^ header.mode) & 0o777 != 0))
+        && files::open_entry(directory, name, OFlags::RDWR).is_ok()
+}
 
 /// Applies a command's change from `base` to `mode` to the user's `own` mode. The user's `umask`
 /// limits what it adds, because the command may only have created the file again.
@@ -26,11 +44,13 @@ pub(super) fn inherit(draft: &File, directory: &File, name: &[u8]) -> io::Result
     let file = files::open_entry(directory, name, OFlags::RDONLY)?;
     let group = Gid::from_raw(rustix::fs::fstat(&file)?.st_gid);
     let _not_a_member = rustix::fs::fchown(draft, None, Some(group));
+    // The directory's default ACL may admit users whom the file has not admitted.
+    let _has_none = rustix::fs::fremovexattr(draft, ACL_ATTRIBUTE);
     let (mut names, mut value) = ([0; 1024], [0; 4096]);
     let len = rustix::fs::flistxattr(&file, &mut names[..])?;
     for name in names[..len].split(|it| *it == 0) {
         let is_users = name.starts_with(b"user.") && name != result_mark::ATTRIBUTE.as_bytes();
-        if (is_users || name == b"system.posix_acl_access")
+        if (is_users || name == ACL_ATTRIBUTE.as_bytes())
             && let Ok(len) = rustix::fs::fgetxattr(&file, name, &mut value[..])
         {
             let _not_permitted =

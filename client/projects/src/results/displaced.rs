@@ -17,8 +17,10 @@ pub(super) struct DisplacedResult<'a> {
     /// Whether it would add to `.ssh` or to the hidden files of a home directory.
     pub(super) is_guarded: bool,
     pub(super) is_of_failure: bool,
-    /// Whether the existing file belongs to another user, and cannot be written.
+    /// Whether the existing file belongs to another user, and cannot become the result.
     pub(super) is_denied: bool,
+    /// Why the existing file could not be kept, or be given room for the result.
+    pub(super) unkept: Option<std::io::Error>,
     pub(super) has_journal: bool,
     /// Whether its directory is behind a link that leaves the project.
     pub(super) is_outside: bool,
@@ -27,6 +29,10 @@ pub(super) struct DisplacedResult<'a> {
 impl DisplacedResult<'_> {
     pub(super) fn note(&self) -> ResultNote {
         let header = self.header;
+        let (path, placed) = (as_path(&header.path).into(), as_path(self.placed).into());
+        if let Some(error) = &self.unkept {
+            return ResultNote::Unkept(path, placed, error.to_string());
+        }
         let is_sent_as_file = self.existing.is_some_and(|it| it.kind().is_symlink())
             && rustix::fs::FileType::from_raw_mode(header.mode).is_file()
             && header.base_mode.is_some();
@@ -43,6 +49,6 @@ impl DisplacedResult<'_> {
             }
             _ => ResultNote::Conflict,
         };
-        note(as_path(&header.path).into(), as_path(self.placed).into())
+        note(path, placed)
     }
 }

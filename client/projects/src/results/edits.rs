@@ -7,10 +7,10 @@ use std::io;
 use rustix::fs::fstat;
 
 use crate::files::{self, FileStamp};
+use crate::scripts::BUILD_FILES;
 use crate::tracked::{WHOLE, find_file};
 use crate::{omission, result_mark};
 
-const BUILD_FILES: [&[u8]; 4] = [b"GNUmakefile", b"Makefile", b"Snakefile", b"makefile"];
 /// The output of other commands is no input.
 const LOG_ENDINGS: [&[u8]; 3] = [b".err", b".out", b"log"];
 /// Each job of an array pays for the search.

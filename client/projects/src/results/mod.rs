@@ -52,8 +52,11 @@ pub struct ResultDirectory {
     /// Whether a command may have written something that does not come back. That may be a copy of
     /// a file which it then replaces.
     is_incomplete: bool,
-    /// Whether files may have stayed at home. A command that lacks its input may write a wrong result.
-    has_ignore_file: bool,
+    /// The size of the versions that were kept without a note.
+    unnoted_len: u64,
+    /// A directory and the project's path in it, for the replaced versions that get no note. A map
+    /// often gets its inputs from `find`, which would list them in the project.
+    pub outside_store: Option<(PathBuf, PathBuf)>,
     /// The process whose open files keep their inodes, such as an executor's caller.
     pub caller: Option<u32>,
     /// The links that the commands got as directories. No other link is followed.
@@ -67,8 +70,6 @@ pub struct ResultDelivery<'a> {
     origin: &'a ResultOrigin,
     /// Whether the results replace nothing, so that the command can run again on its inputs.
     pub is_of_failure: bool,
-    /// Whether the next file is an input of a map's command, which may edit it in place.
-    pub is_input: bool,
     /// The name of a file until it is complete.
     draft: Vec<u8>,
     /// The directories that have new entries.
@@ -80,6 +81,8 @@ pub struct ResultDelivery<'a> {
     /// The time of the newest file.
     written_ns: i64,
     has_noted_link: bool,
+    /// Why the current file could not take the name of a version that must be kept.
+    unkept: Option<io::Error>,
     report: ResultReport,
 }
 
@@ -100,7 +103,8 @@ impl ResultDirectory {
             shares_results: false,
             follows_deletions: true,
             is_incomplete: false,
-            has_ignore_file: [&b".gitignore"[..], b".allotignore"].iter().any(has),
+            unnoted_len: 0,
+            outside_store: None,
             caller: None,
             followed: BTreeSet::new(),
         })
@@ -115,7 +119,7 @@ impl ResultDirectory {
             directory: self,
             origin,
             is_of_failure: false,
-            is_input: false,
+            unkept: None,
             draft: format!("{TEMPORARY_PREFIX}{label}-{submitted_ns}.part").into_bytes(),
             changed: BTreeSet::new(),
             journals: BTreeMap::new(),
@@ -135,15 +139,22 @@ impl ResultDirectory {
         archive: &mut dyn Read,
         origin: &ResultOrigin,
     ) -> Result<ResultReport, DeliveryError> {
-        let mut delivery = self.begin(origin);
+        let (mut delivery, mut denied) = (self.begin(origin), None);
         if archive::read_start(archive).map_err(at(b"."))? {
             while let Some(header) = ResultHeader::read(archive).map_err(at(b"."))? {
                 let mut data = EntryData::new(archive, header.len).map_err(at(&header.path))?;
-                delivery.add(&header, &mut data)?;
+                match delivery.add(&header, &mut data) {
+                    // One closed directory must not hold back the files of the others.
+                    Err(it) if it.error.kind() == io::ErrorKind::PermissionDenied => {
+                        denied.get_or_insert(it);
+                    }
+                    added => added?,
+                }
                 io::copy(&mut data, &mut io::sink()).map_err(at(&header.path))?;
             }
         }
-        Ok(delivery.finish())
+        let report = delivery.finish();
+        denied.map_or(Ok(report), Err)
     }
 }
 
@@ -274,7 +285,7 @@ impl ResultDelivery<'_> {
         let is_denied = placed
             .as_ref()
             .is_ok_and(|it| it != name && attributes::is_foreign(&directory, name, it))
-            && files::open_entry(&directory, name, OFlags::RDWR).is_err();
+            && !attributes::may_rewrite(&directory, name, header);
         let _already_renamed = remove_draft();
         let placed = files::join(&directory_path, &placed?);
         if placed != header.path {
@@ -286,6 +297,7 @@ impl ResultDelivery<'_> {
                 is_guarded: guarded.is_some(),
                 is_of_failure: self.is_of_failure,
                 is_denied,
+                unkept: self.unkept.take(),
                 has_journal,
                 is_outside,
             };
@@ -311,7 +323,11 @@ impl ResultDelivery<'_> {
         if header.base_mode.is_none() {
             // The command has not seen the user's directory of this name, which keeps its mode.
             let is_new = self.open_existing(&header.path).is_err();
-            let (directory, path) = self.enter(&header.path, guarded, header.mode | 0o700)?;
+            let (directory, path) = self.enter(
+                &header.path,
+                guarded,
+                attributes::asked_mode(header) | 0o700,
+            )?;
             if is_new {
                 attributes::set_mode(&directory, header, None)?;
             }
@@ -409,10 +425,17 @@ impl ResultDelivery<'_> {
             return Ok(target);
         }
         // Only a writable file can get its mark.
-        let mut file = files::create_entry(directory, &self.draft, header.mode | 0o600)?;
+        let mut file = files::create_entry(
+            directory,
+            &self.draft,
+            attributes::asked_mode(header) | 0o600,
+        )?;
         if !std::mem::replace(&mut self.directory.has_expired, true) {
             let now_ns = FileStamp::of(&file)?.changed_ns;
             let _tried_again_next_time = replaced::expire(&self.directory.root, now_ns);
+            if let Some((top, _)) = &self.directory.outside_store {
+                let _may_not_exist = File::open(top).and_then(|it| replaced::expire(&it, now_ns));
+            }
         }
         let contents = read_chunks(data, header.len, |chunk| {
             self.report.len += chunk.len() as u64;

@@ -12,7 +12,7 @@ use crate::delivery::ResultOrigin;
 use crate::digest::read_chunks;
 use crate::files::{self, FileStamp};
 use crate::notes::ResultNote;
-use crate::open_files::written_inodes;
+use crate::open_files::{has_writer, lock_file, written_inodes};
 use crate::{journals, result_mark};
 
 /// What a name in the user's directory holds.
@@ -195,7 +195,11 @@ impl ResultDelivery<'_> {
                     Placement::NextName => break,
                     Placement::Replace | Placement::ReplaceSeen | Placement::KeepEarlier => {}
                 }
-                let renaming = lock(&header.path);
+                let is_file = stamp.is_some_and(|it| it.kind().is_file());
+                let renaming = (
+                    is_file.then(|| lock_file(directory, &name)),
+                    lock(&header.path),
+                );
                 if FileStamp::at(directory, &name)? != stamp {
                     continue;
                 }
@@ -203,7 +207,7 @@ impl ResultDelivery<'_> {
                 let vacancy = existing.map_or(Ok(Vacancy::Free), |existing| {
                     self.make_way(at, (&existing, placement), header, contents)
                 })?;
-                // The lock covers neither other processes nor new directories.
+                // No lock covers the new entries of other processes, or new directories.
                 let must_be_new = match vacancy {
                     Vacancy::Written => return Ok(name),
                     Vacancy::Blocked => break,
@@ -245,7 +249,7 @@ impl ResultDelivery<'_> {
         // A rename needs no permission for the file, and would take it from its owner.
         let is_foreign =
             existing.stamp.kind().is_file() && attributes::is_foreign(directory, name, &self.draft);
-        if is_foreign && files::open_entry(directory, name, OFlags::RDWR).is_err() {
+        if is_foreign && !attributes::may_rewrite(directory, name, header) {
             return Ok(Vacancy::Blocked);
         }
         self.remove_journals(directory, directory_path, name);
@@ -267,24 +271,36 @@ impl ResultDelivery<'_> {
             let _has_no_attributes = attributes::inherit(&draft, directory, name);
             attributes::set_mode(&draft, header, own_mode)?;
         }
-        let is_open = |caller| written_inodes(caller).contains(&stamp.inode);
+        let is_open = || {
+            let of_caller = |caller| written_inodes(caller).contains(&stamp.inode);
+            has_writer(directory, name) || self.directory.caller.is_some_and(of_caller)
+        };
         let is_writable = are_files && stamp.mode & 0o200 != 0;
         let is_seen = placement == Placement::ReplaceSeen;
+        let at = (directory, directory_path, name);
         let file = match files::extend(directory, name, &self.draft)? {
             Some(file) => file,
-            None if is_foreign && are_files
-                || is_seen && is_writable && self.directory.caller.is_some_and(is_open) =>
-            {
-                self.overwrite_seen(directory, directory_path, name)?
+            None if is_foreign && are_files || is_seen && is_writable && is_open() => {
+                let mut draft = files::open_entry(directory, &self.draft, OFlags::RDONLY)?;
+                let mut file = files::open_entry(directory, name, OFlags::RDWR)?;
+                let reserved = files::reserve(&file, FileStamp::of(&draft)?.len);
+                if let Err(error) = reserved.and_then(|()| self.keep_seen(at, stamp.len, false)) {
+                    self.unkept = Some(error);
+                    return Ok(Vacancy::Blocked);
+                }
+                let len = io::copy(&mut draft, &mut file)?;
+                file.set_len(len).map(|()| file)?
+            }
+            // Its other names keep it, and a further one would change with them.
+            None if stamp.is_linked => {
+                let path = files::as_path(&header.path).to_owned();
+                self.report.note(ResultNote::Unlinked(path));
+                return Ok(Vacancy::Replaceable);
             }
             None => {
-                if stamp.is_linked {
-                    let path = files::as_path(&header.path).to_owned();
-                    self.report.note(ResultNote::Unlinked(path));
-                }
-                // Its other names keep it, and a further one would change with them.
-                if is_seen && !stamp.is_linked {
-                    let _as_locally = self.keep_seen(directory, directory_path, name);
+                if is_seen && let Err(error) = self.keep_seen(at, stamp.len, true) {
+                    self.unkept = Some(error);
+                    return Ok(Vacancy::Blocked);
                 }
                 return Ok(Vacancy::Replaceable);
             }

@@ -3,7 +3,7 @@
 //! A file that the user has written or edited is never deleted.
 
 use std::fs::File;
-use std::io::{self, Seek as _};
+use std::io;
 use std::ops::Range;
 
 use rustix::fs::{AtFlags, OFlags};
@@ -19,6 +19,17 @@ use crate::{journals, replaced, result_mark};
 /// Which versions of its name a replaced file may get. An executor's calls may replace one without
 /// end. The first is the name itself, under which tools such as Sphinx would take it for a source.
 const SEEN_VERSIONS: Range<usize> = 1..11;
+
+/// The user is told whenever this much has been kept.
+const UNNOTED_LEN_MAX: u64 = 256 << 20;
+
+fn copy(directory: &File, name: &[u8], kept: &File, kept_name: &[u8]) -> io::Result<()> {
+    if let Ok(target) = files::read_link(directory, name) {
+        return Ok(rustix::fs::symlinkat(target, kept, kept_name)?);
+    }
+    let mut file = files::open_entry(directory, name, OFlags::RDONLY)?;
+    io::copy(&mut file, &mut files::create_entry(kept, kept_name, 0o600)?).map(drop)
+}
 
 impl ResultDelivery<'_> {
     /// Follows the deletion of an earlier result, or of a directory that had only such results.
@@ -119,16 +130,22 @@ impl ResultDelivery<'_> {
     ) -> io::Result<(File, Vec<u8>)> {
         let top = replaced::create(&self.directory.root, self.origin.submitted_ns)?;
         let (kept, kept_path) = self.enter(&files::join(&top, directory_path), None, 0o777)?;
-        let is_free = |it: &Vec<u8>| FileStamp::at(&kept, it).is_ok_and(|it| it.is_none());
-        let free = (self
-            .origin
-            .versions_of(name)
-            .take(versions.end)
-            .skip(versions.start))
-        .find(is_free);
-        let path = files::join(&kept_path, &free.ok_or(Errno::EXIST)?);
+        let path = self.free_path(&kept, &kept_path, name, versions)?;
         self.changed.insert(kept_path);
         Ok((kept, path))
+    }
+
+    fn free_path(
+        &self,
+        kept: &File,
+        kept_path: &[u8],
+        name: &[u8],
+        versions: Range<usize>,
+    ) -> io::Result<Vec<u8>> {
+        let is_free = |it: &Vec<u8>| FileStamp::at(kept, it).is_ok_and(|it| it.is_none());
+        let all = self.origin.versions_of(name).take(versions.end);
+        let free = all.skip(versions.start).find(is_free);
+        Ok(files::join(kept_path, &free.ok_or(Errno::EXIST)?))
     }
 
     /// Moves an earlier result out of the way.
@@ -145,62 +162,48 @@ impl ResultDelivery<'_> {
         Ok(())
     }
 
-    /// Keeps the version that the command got. With a hard link, a reader never misses its name.
+    /// Keeps the version that the command got. Nothing would show that the command has moved it to
+    /// its agent's `/tmp`, or has overwritten it for lack of an input.
+    ///
+    /// It becomes a hard link if it `loses_name`, so that a reader never misses that name.
     pub(super) fn keep_seen(
         &mut self,
-        directory: &File,
-        directory_path: &[u8],
-        name: &[u8],
+        (directory, directory_path, name): (&File, &[u8], &[u8]),
+        len: u64,
+        loses_name: bool,
     ) -> io::Result<()> {
-        if self.keeps_seen() {
-            let (kept, free) = self.find_room(directory_path, name, SEEN_VERSIONS)?;
-            rustix::fs::linkat(
-                directory,
-                name,
-                &kept,
-                files::split(&free).1,
-                AtFlags::empty(),
-            )
-            .or_else(|_| rename((directory, name), (&kept, files::split(&free).1), true))?;
-            self.note_seen(&files::join(directory_path, name), &free);
+        // Most commands replace a file, which alone is no reason for a note.
+        let has_note =
+            self.directory.is_incomplete || self.directory.unnoted_len + len > UNNOTED_LEN_MAX;
+        let store =
+            (self.directory.outside_store.as_ref()).filter(|_| !self.directory.is_incomplete);
+        let outside = store.and_then(|(top, project)| {
+            let below = project.join(as_path(directory_path));
+            replaced::create_outside(top, &below, self.origin.submitted_ns).ok()
+        });
+        let room = match outside {
+            Some((kept, path)) => self
+                .free_path(&kept, &path, name, SEEN_VERSIONS)
+                .map(|it| (kept, it)),
+            None => self.find_room(directory_path, name, SEEN_VERSIONS),
+        };
+        let (kept, free) = match room {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
+            found => found?,
+        };
+        let kept_name = files::split(&free).1;
+        let link = || rustix::fs::linkat(directory, name, &kept, kept_name, AtFlags::empty());
+        if !loses_name || link().is_err() {
+            copy(directory, name, &kept, kept_name).inspect_err(|_| {
+                let _not_created = rustix::fs::unlinkat(&kept, kept_name, AtFlags::empty());
+            })?;
+        }
+        self.directory.unnoted_len += len;
+        if has_note {
+            self.directory.unnoted_len = 0;
+            self.note_replaced(&files::join(directory_path, name), false, &free);
         }
         Ok(())
-    }
-
-    /// Writes the draft into the version that the command got, which is kept as by [`Self::keep_seen`].
-    pub(super) fn overwrite_seen(
-        &mut self,
-        directory: &File,
-        directory_path: &[u8],
-        name: &[u8],
-    ) -> io::Result<File> {
-        let mut file = files::open_entry(directory, name, OFlags::RDWR)?;
-        if self.keeps_seen()
-            && let Ok((kept, free)) = self.find_room(directory_path, name, SEEN_VERSIONS)
-        {
-            io::copy(
-                &mut file,
-                &mut files::create_entry(&kept, files::split(&free).1, 0o600)?,
-            )?;
-            self.note_seen(&files::join(directory_path, name), &free);
-            file.rewind()?;
-        }
-        let mut draft = files::open_entry(directory, &self.draft, OFlags::RDONLY)?;
-        let len = io::copy(&mut draft, &mut file)?;
-        file.set_len(len).map(|()| file)
-    }
-
-    /// Nothing shows that a command has moved a file to its agent's `/tmp`, or has missed an input.
-    /// But a map's inputs can have any size, and GNU parallel leaves no copies of them.
-    const fn keeps_seen(&self) -> bool {
-        !self.is_input || self.directory.is_incomplete || self.directory.has_ignore_file
-    }
-
-    /// Most commands replace a file, which alone is no reason for a note.
-    fn note_seen(&mut self, path: &[u8], kept: &[u8]) {
-        if self.directory.is_incomplete {
-            self.note_replaced(path, false, kept);
-        }
     }
 
     fn note_replaced(&mut self, path: &[u8], is_deleted: bool, kept: &[u8]) {

@@ -12,6 +12,7 @@ import json
 import logging
 import marshal
 import pickle
+import re
 import select
 import socket
 import sys
@@ -295,6 +296,7 @@ class Dispatcher(threading.Thread):
     def _note(self, text: str) -> None:
         if text not in self._notes and len(self._notes) < NOTES_MAX:
             self._notes.add(text)
+            text = re.sub(r"`--project ([./]+)`", r'`project="\1"`', text)
             text = f"allotment: {text}{'; further notes are omitted' * (len(self._notes) == NOTES_MAX)}"
             log.warning("%s", text)
             # A script that logs only to a file would hide that its results differ.

@@ -30,7 +30,7 @@ const PATH_LEN_MAX: usize = 4096;
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message describes its variant")]
 pub enum NotSent {
-    #[error("{} is outside this directory, so it is not sent; run the map from a directory above it, or use --shared", .0.display())]
+    #[error("{} is outside this directory, so it is not sent; run the map from a directory above it, or use --shared on a shared file system", .0.display())]
     Outside(PathBuf),
     #[error("{} is not sent, because one command's files are limited to {PAYLOAD_LEN_MAX} bytes; use --send or --shared", .0.display())]
     TooLarge(PathBuf),

@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use allotment_projects::internal::{MENTIONED_MAX, ProjectOrigin, ProjectPlace};
+use allotment_projects::internal::{MENTIONED_MAX, ProjectOrigin, ProjectPlace, is_in_tmp};
 use nix::sys::statfs::{AUTOFS_SUPER_MAGIC, statfs};
 
 use crate::protocol::messages::ProjectMount;
@@ -104,13 +104,19 @@ pub(super) fn prepare(
     sandbox: SandboxPaths<'_>,
     place: &mut ProjectPlace,
 ) -> Option<ProjectPlacement> {
-    let mentioned = origin
-        .iter()
-        .flat_map(|it| &it.mentioned)
-        .take(MENTIONED_MAX);
-    place.add_missing(&Vec::from_iter(
-        mentioned.filter(|it| task.lacks(it.as_ref())).cloned(),
-    ));
+    if let Some(origin) = origin {
+        let lacks = |path: &&String| {
+            task.lacks(path.as_ref()) || is_in_tmp(path.as_ref()) && !origin.is_here()
+        };
+        place.add_missing(
+            origin
+                .mentioned
+                .iter()
+                .take(MENTIONED_MAX)
+                .filter(lacks)
+                .cloned(),
+        );
+    }
     match origin.map(|it| (it, try_prepare(it, task, sandbox, place))) {
         Some((origin, Ok(placement))) => {
             place.mounted_at = Some(origin.path().to_owned());

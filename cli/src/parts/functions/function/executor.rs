@@ -13,7 +13,7 @@ use allotment_functions::executor::relay::{ExecutorLink, ExecutorRelay, RelayEnd
 use allotment_functions::internal::definition::{Code, Definition, PYTHON_RUNTIME};
 use allotment_functions::internal::result_files;
 use allotment_functions::link::LinkError;
-use allotment_projects::internal::{LiveProject, outside_in_scripts};
+use allotment_projects::internal::LiveProject;
 use allotment_security::Credentials;
 use anyhow::Context as _;
 use hyper::StatusCode;
@@ -141,9 +141,6 @@ async fn send_project(
         .named
         .paths
         .extend(environment.iter().flat_map(|it| it.inputs_in(&root)));
-    if root == *current {
-        request.named.outside = outside_in_scripts(&root, &request.named.paths);
-    }
     request.current = root;
     let mut sent = project::send(ctx, Some(request)).await?;
     if let Some(sent) = &mut sent {

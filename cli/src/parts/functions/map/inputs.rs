@@ -17,7 +17,6 @@ use allotment_functions::map::sources::{Grouping, InputSink, Source, Sources, Va
 use allotment_functions::map::template::{Template, TemplateOptions};
 use allotment_functions::map::upload::{NotSent, Uploads, file_len};
 use allotment_functions::map::{CHUNK_LEN, CHUNK_MAX, MapInput};
-use allotment_projects::internal::outside_in_scripts;
 use anyhow::{Context as _, anyhow, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -302,8 +301,7 @@ impl MapInputs {
             return Ok(None);
         };
         // The archive has the named files in any case, and says which ones it lacks.
-        request.has_own_files = true;
-        request.named.outside = outside_in_scripts(&request.current, &request.named.paths);
+        (request.has_own_files, request.named.outside) = (true, None);
         let (current, is_unnamed) = (request.current.clone(), request.named.paths.is_empty());
         project::note_if_unnamed(&request, &self.words);
         let sent = project::send(ctx, Some(request)).await?;
@@ -338,6 +336,7 @@ impl MapInputs {
             files = ResultFiles::new(project.snapshot.root.clone(), submitted_ns, is_durable);
             (files.start, files.followed) = (start.to_owned(), project.followed.clone());
         }
+        files.outside_store = project::cache_directory("map");
         files.follow_links_of(&self.uploads);
         files
     }

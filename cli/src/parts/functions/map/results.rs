@@ -21,7 +21,7 @@ use anyhow::{Context as _, ensure};
 use tokio::time::Instant;
 
 use super::MapArgs;
-use super::inputs::{MapInputLabel, MapInputs, MapItem};
+use super::inputs::{MapInputs, MapItem};
 use super::print::{ItemOutput, ResultPrinter};
 use super::progress::{LimitedNotes, MapProgress};
 use crate::context::CliContext;
@@ -166,9 +166,6 @@ impl MapResults {
         let failure = self.failure(&outcome);
         if !self.printer.is_function {
             let end = (item.number, failure.is_none());
-            if let MapInputLabel::Text(values) = &item.label {
-                self.files.inputs.clone_from(values);
-            }
             let rest = self.files.extract(body, end, !outcome.is_error);
             (self.files.notes.drain(..)).for_each(|note| self.notes.add(&note));
             body = rest?;
