@@ -31,6 +31,16 @@ const ATTEMPTS: u32 = 3;
 const OMITTED_MAX: usize = 20;
 /// A command that starts beside one of these probably needs its directory.
 const PROJECT_MARKERS: [&str; 4] = [".git", "Makefile", "Snakefile", "pyproject.toml"];
+/// A line for the shell with one of these looks for files that it does not name.
+const SEARCHES: [&[u8]; 7] = [
+    b"}.*",
+    b"}*",
+    b"$(dirname {",
+    b"[ -e $",
+    b"[ -f $",
+    b"find -",
+    b"grep -r",
+];
 /// The queue keeps a snapshot for a day.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -129,7 +139,7 @@ pub(crate) fn note_if_unnamed(request: &ProjectRequest, words: &[impl AsRef<[u8]
     // Inline code and a map's command may have a pattern that no shell here expands.
     let is_all = |word: &[u8]| {
         let has = |part: &[u8]| word.windows(part.len()).any(|it| it == part);
-        matches!(word, b"." | b"./") || has(b"*.") && !has(b"://") || has(b"}.*")
+        matches!(word, b"." | b"./") || has(b"*.") && !has(b"://") || SEARCHES.into_iter().any(has)
     };
     if request.directory.is_none()
         && request.named.paths.is_empty()

@@ -336,6 +336,10 @@ class Commands(Cluster):
         printed, _ = self.sh("cat .allot-replaced/*/log.~*~; stat -c %a .allot-replaced/* | uniq")
         self.assertEqual(printed, "mine\n700\n")
 
+    def test_a_search_in_a_directory_that_is_not_sent_gets_a_note(self):
+        for command in ["run -- sh -c 'grep -r x | wc'", "map 'cat {.}*' ::: a.csv", "map 'ls $(dirname {})' ::: a.csv"]:
+            self.assertIn("this directory is not sent", self.sh(f"touch a.csv; allot {command}")[1])
+
     def test_a_map_keeps_the_inputs_that_it_edits(self):
         printed, _ = self.sh("echo old > a; allot map 'echo new > {}' ::: a; ls -A; cat a ~/.cache/allotment/map/.allot-replaced/*/$PWD/a*")
         self.assertEqual(printed, "a\nnew\nold\n")
@@ -374,8 +378,8 @@ class Commands(Cluster):
         self.assertNotIn("system.posix_acl_access", os.listxattr(self.top / "team/secret"))
 
     def test_an_absolute_path_gets_a_note_only_if_the_agent_lacks_it(self):
-        self.sh("mkdir ../tables; touch ../tables/a.csv ../b.csv")
-        for path, name in [("$HOME/tables/*.csv", "tables"), ("~/b.csv", "b.csv"), ("~/none", None), ("/var/tmp", None), ("~/.cache/x", None)]:
+        self.sh("mkdir ../tables; touch ../tables/a.csv ../b.csv ../.ini")
+        for path, name in [("$HOME/tables/*.csv", "tables"), ("~/b.csv", "b.csv"), ("~/.ini", ".ini"), ("~/none", None), ("/var/tmp", None), ("~/.cache/x", None)]:
             self.write("go.sh", f"cat {path}; true")
             _, said = self.sh("allot run -- sh go.sh")
             self.assertEqual(re.findall(r"mentions \S*/(\S+), which its agent does not have", said), [name] if name else [], said)
@@ -819,6 +823,18 @@ class Executor(Cluster):
                 print(dask.bag.read_text("out/*.txt").map(int).sum().compute())
             """)
         self.assertEqual(printed, "6\n")
+
+    def test_an_edit_between_many_calls_is_kept(self):
+        printed, _ = self.python("""
+            import allotment
+            with allotment.Executor(1, cpus=0.1, mem=128) as pool:
+                for n in range(15):
+                    if n == 13:
+                        Path("f").write_text("edited")
+                    pool.submit(Path.write_text, Path("f"), str(n)).result()
+            print([it.read_text() for it in Path(".allot-replaced").glob("*/f*")].count("edited"))
+            """)
+        self.assertEqual(printed, "1\n")
 
     def test_the_tasks_of_a_dask_cluster_see_current_files(self):
         printed, _ = self.python("""

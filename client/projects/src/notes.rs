@@ -12,7 +12,7 @@ const NOTES_MAX: usize = 10;
 pub enum ResultNote {
     #[error("{} stays, because it is not the version that the command got; the command's version is {}", .0.display(), .1.display())]
     Conflict(PathBuf, PathBuf),
-    #[error("{} stays, because it is not the version that the command got; the command's version is {}; yours was not sent, and `!/{}` in .allotignore sends an ignored file", .0.display(), .1.display(), .0.display())]
+    #[error("{} stays, because it is not the version that the command got; the command's version is {}; yours was not sent, and `!/{}` in .allotignore sends an ignored file, or `--project .` the directory", .0.display(), .1.display(), .0.display())]
     Unsent(PathBuf, PathBuf),
     #[error("{} stays, because it belongs to another user, and you may not write it or change its mode; the command's version is {}", .0.display(), .1.display())]
     Denied(PathBuf, PathBuf),
@@ -26,7 +26,7 @@ pub enum ResultNote {
     Blocked(PathBuf, PathBuf),
     #[error("{} is saved as {}, because you still have a directory of that name", .0.display(), .1.display())]
     Directory(PathBuf, PathBuf),
-    #[error("{} stays, because it is outside the project, behind a link; the command's version is {}", .0.display(), .1.display())]
+    #[error("{} stays, because it is outside the project, behind a link; the command's version is {}; a larger --project can include the link's target", .0.display(), .1.display())]
     Outside(PathBuf, PathBuf),
     #[error("{} stays, because your journal beside it would damage the command's version, which is {}; close the database before you submit", .0.display(), .1.display())]
     Journal(PathBuf, PathBuf),

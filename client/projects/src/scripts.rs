@@ -132,8 +132,9 @@ fn absolute(texts: &[Vec<u8>], root: &Path) -> Vec<String> {
         .iter()
         .flat_map(|text| starts.iter().map(move |it| (text, it)))
     {
-        // Programs create their caches and settings if those are missing.
-        let paths = paths_after(text, start).filter(|(it, _)| !is_hidden(it));
+        // Programs create their hidden directories if those are missing.
+        let paths =
+            paths_after(text, start).filter(|(it, _)| !is_hidden(it) || top.join(it).is_file());
         let paths = paths.map(|(it, is_open)| (top.join(it), is_open));
         let paths = paths.filter(|(it, _)| is_outside(it));
         candidates.extend(paths.take(CANDIDATES_MAX - candidates.len()));

@@ -17,7 +17,7 @@ use crate::{journals, result_mark};
 
 /// What a name in the user's directory holds.
 pub(super) struct ExistingFile {
-    stamp: FileStamp,
+    pub(super) stamp: FileStamp,
     /// As in a manifest. `None` if it cannot be compared.
     contents: Option<Vec<u8>>,
     /// The task that has delivered exactly these contents.
@@ -284,7 +284,7 @@ impl ResultDelivery<'_> {
                 let mut draft = files::open_entry(directory, &self.draft, OFlags::RDONLY)?;
                 let mut file = files::open_entry(directory, name, OFlags::RDWR)?;
                 let reserved = files::reserve(&file, FileStamp::of(&draft)?.len);
-                if let Err(error) = reserved.and_then(|()| self.keep_seen(at, stamp.len, false)) {
+                if let Err(error) = reserved.and_then(|()| self.keep_seen(at, existing, false)) {
                     self.unkept = Some(error);
                     return Ok(Vacancy::Blocked);
                 }
@@ -298,7 +298,7 @@ impl ResultDelivery<'_> {
                 return Ok(Vacancy::Replaceable);
             }
             None => {
-                if is_seen && let Err(error) = self.keep_seen(at, stamp.len, true) {
+                if is_seen && let Err(error) = self.keep_seen(at, existing, true) {
                     self.unkept = Some(error);
                     return Ok(Vacancy::Blocked);
                 }

@@ -19,6 +19,8 @@ use crate::{journals, replaced, result_mark};
 /// Which versions of its name a replaced file may get. An executor's calls may replace one without
 /// end. The first is the name itself, under which tools such as Sphinx would take it for a source.
 const SEEN_VERSIONS: Range<usize> = 1..11;
+/// The same for the versions that the user has written meanwhile.
+const USERS_VERSIONS: Range<usize> = 1..101;
 
 /// The user is told whenever this much has been kept.
 const UNNOTED_LEN_MAX: u64 = 256 << 20;
@@ -169,9 +171,15 @@ impl ResultDelivery<'_> {
     pub(super) fn keep_seen(
         &mut self,
         (directory, directory_path, name): (&File, &[u8], &[u8]),
-        len: u64,
+        existing: &ExistingFile,
         loses_name: bool,
     ) -> io::Result<()> {
+        let (len, path) = (existing.stamp.len, files::join(directory_path, name));
+        let versions = if existing.is_users() {
+            USERS_VERSIONS
+        } else {
+            SEEN_VERSIONS
+        };
         // Most commands replace a file, which alone is no reason for a note.
         let has_note =
             self.directory.is_incomplete || self.directory.unnoted_len + len > UNNOTED_LEN_MAX;
@@ -183,12 +191,21 @@ impl ResultDelivery<'_> {
         });
         let room = match outside {
             Some((kept, path)) => self
-                .free_path(&kept, &path, name, SEEN_VERSIONS)
+                .free_path(&kept, &path, name, versions)
                 .map(|it| (kept, it)),
-            None => self.find_room(directory_path, name, SEEN_VERSIONS),
+            None => self.find_room(directory_path, name, versions),
         };
         let (kept, free) = match room {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                if existing.is_users() {
+                    let text = format!(
+                        "{} has been replaced so often that no further copies of it are kept",
+                        as_path(&path).display()
+                    );
+                    self.report.note(ResultNote::Remark(text));
+                }
+                return Ok(());
+            }
             found => found?,
         };
         let kept_name = files::split(&free).1;
@@ -201,7 +218,7 @@ impl ResultDelivery<'_> {
         self.directory.unnoted_len += len;
         if has_note {
             self.directory.unnoted_len = 0;
-            self.note_replaced(&files::join(directory_path, name), false, &free);
+            self.note_replaced(&path, false, &free);
         }
         Ok(())
     }
