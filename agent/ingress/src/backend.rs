@@ -23,6 +23,8 @@ use crate::routing::SharedState;
 use crate::streams::UploadStream;
 use crate::{clock, lock, read};
 
+/// A logout may clear far more cookies than the 100 headers that the parser allows by default.
+const RESPONSE_HEADERS_MAX: usize = 1000;
 /// Allows for one retransmission of the SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection ends after its backend's host has acknowledged nothing for this long. Keepalive
@@ -259,7 +261,8 @@ where
     // RFC 9112 asks a proxy to repair these two.
     builder
         .allow_spaces_after_header_name_in_responses(true)
-        .allow_obsolete_multiline_headers_in_responses(true);
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .max_headers(RESPONSE_HEADERS_MAX);
     let (sender, connection) = builder.title_case_headers(true).handshake(stream).await?;
     tokio::spawn(connection.with_upgrades());
     Ok(RequestSender::Http1(sender))

@@ -287,8 +287,6 @@ const DIFFERENCES: &[(&str, Allowance)] = &[
         let has_many = |it: &RawMessage| it.headers.len() > 100;
         if ours.response.start == ["431"] && has_many(&theirs.request) {
             *ours = theirs.clone();
-        } else if ours.response.start == ["502"] && has_many(&theirs.response) {
-            ours.response = theirs.response.clone();
         }
     }),
     ("percent-encoded only if", |ours, theirs| {
