@@ -68,7 +68,9 @@ impl ProjectRequest {
         if let Some(selection) = &mut choice.selection {
             let mentioned = MentionedPaths::find(selection, &self.current, &self.named);
             selection.mentioned = mentioned.absolute;
-            choice.note = choice.note.or(mentioned.relative.map(NotWhole::Outside));
+            choice.note = choice
+                .note
+                .or_else(|| mentioned.relative.map(NotWhole::Outside));
         }
         Ok(choice)
     }

@@ -58,11 +58,12 @@ fn generated_scripts_leave_the_files_that_a_local_shell_leaves() {
             );
             let archive = site.run(&job);
             for _ in 0..2 {
-                assert_eq!(
-                    site.deliver(&archive, "1.0", round).notes,
-                    [],
-                    "seed {seed}"
-                );
+                // As for a map, the copies of replaced files are kept outside the compared tree.
+                let mut directory = ResultDirectory::new(&File::open(&site.user).unwrap()).unwrap();
+                directory.outside_store = Some((site.base.path().join("kept"), "user".into()));
+                let origin = ResultOrigin::new("1.0".to_owned(), round);
+                let report = directory.unpack(&mut &archive[..], &origin).unwrap();
+                assert_eq!(report.notes, [], "seed {seed}");
                 assert_eq!(
                     tree(&site.user),
                     tree(&site.base.path().join("local")),
