@@ -12,8 +12,8 @@ from arguments import docker_arguments, sandbox
 from cases import Case
 from observations import Run
 
-_SOCKET = f"unix://{host.ROOT}/docker.sock"
-_DOCKER = ("docker", "--host", _SOCKET)
+SOCKET = f"unix://{host.ROOT}/docker.sock"
+_DOCKER = ("docker", "--host", SOCKET)
 
 
 @contextmanager
@@ -25,7 +25,7 @@ def started() -> Iterator[None]:
     cgroup = f"allot-probe-{uuid.uuid4().hex}"
     command = [
         "dockerd",
-        f"--host={_SOCKET}",
+        f"--host={SOCKET}",
         f"--data-root={host.ROOT}/docker",
         f"--exec-root={host.ROOT}/docker-run",
         f"--pidfile={host.ROOT}/docker.pid",

@@ -15,6 +15,7 @@ from urllib.request import Request, urlopen
 import host
 
 REGISTRY = "127.0.0.1:5000"
+CHECK = "touch /tmp/checked; [ -e /tmp/loaded ]"
 
 VARIANTS: dict[str, dict[str, object]] = {
     "plain": {},
@@ -28,6 +29,7 @@ VARIANTS: dict[str, dict[str, object]] = {
     "volume": {"Volumes": {"/data": {}, "/new": {}}},
     "volume-user": {"Volumes": {"/data": {}, "/new": {}}, "User": "app"},
     "stop-signal": {"StopSignal": "SIGUSR1"},
+    "healthcheck": {"Healthcheck": {"Test": ["CMD-SHELL", CHECK], "Interval": 10**9, "Retries": 2}},
 }
 
 _HERE = Path(__file__).parent
