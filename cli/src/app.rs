@@ -278,7 +278,7 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
         AppCommand::Import {
             file, name, change, ..
         } => {
-            let imported = import::read(Some(&api), &file, name.as_deref()).await?;
+            let imported = import::read(Some((&api, change)), &file, name.as_deref()).await?;
             import::apply(ctx, &api, &file, imported, change).await?;
         }
         AppCommand::List { watch } => {

@@ -38,13 +38,20 @@ impl TagResolver {
         Ok(digest_of(&manifest))
     }
 
+    /// The JSON of the configuration of the image for this machine's platform.
+    #[doc(hidden)]
+    pub async fn configuration(&self, name: &ImageReference) -> Result<Vec<u8>, PullError> {
+        let (_, manifest) = self.0.platform_manifest(name, &|_| {}).await?;
+        let text = self.0.small_blob(name, manifest.config(), &|_| {}).await?;
+        Ok(Vec::from(&text[..]))
+    }
+
     /// The TCP ports that the image for this machine's platform exposes, in ascending order.
     ///
     /// # Errors
     /// [`PullError`].
     pub async fn exposed_ports(&self, name: &ImageReference) -> Result<Vec<u16>, PullError> {
-        let (_, manifest) = self.0.platform_manifest(name, &|_| {}).await?;
-        let text = self.0.small_blob(name, manifest.config(), &|_| {}).await?;
+        let text = self.configuration(name).await?;
         let config = ImageConfiguration::from_reader(&text[..]);
         let config = config.map_err(|error| PullError::Corrupt {
             image: name.to_string(),

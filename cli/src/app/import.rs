@@ -16,7 +16,7 @@ use crate::output::{self, OutputFormat};
 
 /// Converts a file and prints the notes. With a cluster, its group's data decides the volumes.
 pub(super) async fn read(
-    api: Option<&ServicesApiClient>,
+    cluster: Option<(&ServicesApiClient, AppChangeFlags)>,
     file: &str,
     name: Option<&str>,
 ) -> anyhow::Result<Imported> {
@@ -34,11 +34,16 @@ pub(super) async fn read(
         compose::import(&bytes, &around).map_err(|reason| rejected(file, &reason))?;
     let group = imported.group["id"].as_str().unwrap_or_default();
     // A framework of release 0.2.0 does not have this route.
-    if let Some(api) = api
-        && let Some(present) = api
+    if let Some((api, change)) = cluster
+        && let Some(mut present) = api
             .find(&format!("/v1/storage/{}", checked_id(group)?))
             .await?
     {
+        // Nor does one of release 0.3.0 have the other.
+        if present["images"].is_object() {
+            present["images"] = images(api, &imported.group).await?;
+        }
+        present["isForced"] = change.force.into();
         let present = serde_json::from_value(present).context("cannot read the group's storage")?;
         imported = compose::import_into(&bytes, &around, &present)
             .map_err(|reason| rejected(file, &reason))?;
@@ -47,6 +52,19 @@ pub(super) async fn read(
         output::note(note);
     }
     Ok(imported)
+}
+
+/// What the images of a group's apps declare.
+async fn images(api: &ServicesApiClient, group: &Value) -> anyhow::Result<Value> {
+    let apps = group["apps"].as_array().into_iter().flatten();
+    let names = apps.map(|it| it["container"]["docker"]["image"].clone());
+    let target = format!(
+        "/v1/images/{}",
+        checked_id(group["id"].as_str().unwrap_or_default())?
+    );
+    api.request(Method::POST, &target, Some(names.collect()))
+        .await?
+        .json()
 }
 
 fn rejected(file: &str, reason: &dyn std::fmt::Display) -> CliError {

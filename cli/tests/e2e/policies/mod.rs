@@ -51,10 +51,23 @@ fn schedules_and_autoscaling_outlast_a_failover() {
 #[test]
 #[ignore = "needs root, python3, busybox and docker-registry"]
 fn deployment_settings_act_as_they_did_under_swarm() {
+    compare_with_docker("swarm.py", &[]);
+}
+
+/// The other lives meet the differences in volumes that `docs/reference/compose.md` lists.
+#[test]
+#[ignore = "needs root, python3, busybox and docker-registry"]
+fn containers_and_their_data_live_as_they_did_under_compose() {
+    let seeds = [1, 2, 3, 7, 8, 12, 15, 16, 28, 30, 31, 32];
+    compare_with_docker("lives.py", &seeds.map(|it| format!("life{it}")));
+}
+
+fn compare_with_docker(script: &str, cases: &[String]) {
     require_root();
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docker/swarm.py");
+    let script = format!("{}/tests/docker/{script}", env!("CARGO_MANIFEST_DIR"));
     let output = Command::new("python3")
-        .args(["-B", script, "check", ALLOT])
+        .args(["-B", &script, "check", ALLOT])
+        .args(cases)
         .output()
         .unwrap();
     let printed = [output.stdout, output.stderr].concat();

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::ComposeError;
 use super::fields::ComposeWarnings;
-use super::mounts::{self, RelativeBind, VALUE_MAX, VolumeMount};
+use super::mounts::{self, BindMount, VALUE_MAX, VolumeMount};
 use super::service::ComposeService;
 use super::{Project, label};
 use crate::core::data::LocalSource;
@@ -50,7 +50,7 @@ fn read_file(path: &Path) -> Result<(PathBuf, Vec<u8>), UnsentSource> {
     }
 }
 
-fn inspect(bind: &RelativeBind) -> Result<Contents, UnsentSource> {
+fn inspect(bind: &BindMount) -> Result<Contents, UnsentSource> {
     // A link without a target may lead to a disk that is not mounted.
     match fs::symlink_metadata(&bind.path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Contents::Nothing),
@@ -108,7 +108,7 @@ pub(super) fn attach(
 ) -> Result<(), ComposeError> {
     let (present, mut replaced) = (project.present, BTreeSet::new());
     for service in services {
-        for bind in std::mem::take(&mut service.relative_binds) {
+        for bind in std::mem::take(&mut service.binds) {
             let name = format!("{}_dir.{}", project.name, word(&bind.path, project));
             let subject = format!(
                 "services.{}.volumes: no agent allows {}",
@@ -133,7 +133,10 @@ pub(super) fn attach(
                 .allowed_paths
                 .as_ref()
                 .is_some_and(|all| !all.iter().any(|it| bind.path.starts_with(it)));
-            let is_unusable = is_refused && !present.used.iter().any(|it| it.overlaps(&source));
+            // `docker compose config` makes every path absolute, and a mount keeps its form.
+            let is_unusable = bind.is_relative
+                && is_refused
+                && !present.used.iter().any(|it| it.overlaps(&source));
             if !was_volume && !is_unusable && !was_sent {
                 continue;
             }
@@ -167,10 +170,11 @@ pub(super) fn attach(
                             "{subject}, and it has no data, so it becomes the named volume {name}"
                         ),
                     });
-                    let RelativeBind {
+                    let BindMount {
                         path,
                         target,
                         is_read_only,
+                        ..
                     } = bind;
                     service
                         .written_volumes
@@ -203,7 +207,7 @@ pub(super) fn attach(
 /// Mounts the files as configs, and returns the end of the note about that.
 fn send(
     service: &mut ComposeService,
-    bind: &RelativeBind,
+    bind: &BindMount,
     files: Vec<(PathBuf, Vec<u8>)>,
     project: &Project<'_>,
 ) -> String {

@@ -74,7 +74,12 @@ pub(super) fn read(
     deploy: &mut ComposeMapping<'_>,
     service: &mut ComposeService,
 ) -> Result<(), ComposeError> {
-    restart_policy(deploy.inner("restart_policy")?, service)?;
+    let policy = deploy.take("restart_policy");
+    service.has_restart_key = policy.is_some();
+    restart_policy(
+        deploy.child("restart_policy", policy.unwrap_or_default())?,
+        service,
+    )?;
     restart(mapping, service)?;
     let modes = ["replicated", "global", "replicated-job", "global-job"];
     let mode = one_of(deploy, "mode", &modes)?.unwrap_or_default();
@@ -164,6 +169,7 @@ fn restart(
     service: &mut ComposeService,
 ) -> Result<(), ComposeError> {
     let text = mapping.text("restart")?;
+    service.has_restart_key |= text.is_some();
     let Some(text) = text.filter(|_| service.label(options::RESTART).is_none()) else {
         return Ok(());
     };

@@ -1,14 +1,21 @@
-//! `healthcheck` as a command health check.
+//! `healthcheck` and an image's `HEALTHCHECK` as a command health check.
 
 use serde_json::{Value, json};
 
 use super::error::ComposeError;
 use super::fields::ComposeMapping;
 
-pub(super) fn read(mut mapping: ComposeMapping<'_>) -> Result<Option<Value>, ComposeError> {
+const SECOND_NS: u64 = 1_000_000_000;
+
+/// The keys override those of the image's check, which is as Docker stores it, or null.
+pub(super) fn read(
+    mut mapping: ComposeMapping<'_>,
+    of_image: &Value,
+) -> Result<Option<Value>, ComposeError> {
     let is_disabled = mapping.is_set("disable")?;
-    // Without a test, the remaining keys adjust the image's own check, and are reported.
-    let test = match mapping.take("test") {
+    let own = mapping.take("test").filter(|it| it != &json!([]));
+    // Without any test, the remaining keys are reported.
+    let test = match own.or_else(|| of_image.get("Test").filter(|it| it.is_array()).cloned()) {
         None => return Ok(None),
         Some(Value::Array(words)) => words,
         Some(line) => vec![json!("CMD-SHELL"), line],
@@ -39,16 +46,21 @@ pub(super) fn read(mut mapping: ComposeMapping<'_>) -> Result<Option<Value>, Com
             ));
         }
     };
-    // Zero selects Docker's default.
-    let or_default =
-        |configured: Option<u64>, default: u64| configured.filter(|n| *n > 0).unwrap_or(default);
+    // Zero selects the image's value, or else Docker's default.
+    let choose = |own: Option<u64>, key: &str, unit: u64, default: u64| {
+        let inherited = of_image[key].as_u64().map(|it| it.div_ceil(unit));
+        own.into_iter()
+            .chain(inherited)
+            .find(|n| *n > 0)
+            .unwrap_or(default)
+    };
     Ok(Some(json!({
         "protocol": "COMMAND",
         "command": command,
         "delaySeconds": 0,
-        "intervalSeconds": or_default(mapping.seconds("interval")?, 30),
-        "timeoutSeconds": or_default(mapping.seconds("timeout")?, 30),
-        "gracePeriodSeconds": or_default(mapping.seconds("start_period")?, 0),
-        "maxConsecutiveFailures": or_default(mapping.number("retries")?, 3),
+        "intervalSeconds": choose(mapping.seconds("interval")?, "Interval", SECOND_NS, 30),
+        "timeoutSeconds": choose(mapping.seconds("timeout")?, "Timeout", SECOND_NS, 30),
+        "gracePeriodSeconds": choose(mapping.seconds("start_period")?, "StartPeriod", SECOND_NS, 0),
+        "maxConsecutiveFailures": choose(mapping.number("retries")?, "Retries", 1, 3),
     })))
 }

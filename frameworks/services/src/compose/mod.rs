@@ -10,16 +10,19 @@
 //! - `command`, `deploy`, `options`, `names`, `network`, `mounts`, `resources`, `health`: the parts of a
 //!   service.
 //! - `volumes`: the kind of each volume. `binds`: relative bind mounts that no agent allows.
+//! - `defaults`: what a missing key means. `hazards`: replacements that could not start.
 //! - `templates`: Swarm's templates.
 //!
 //! A *note* is a warning for the user about a difference from Docker Compose.
 
 mod binds;
 mod command;
+mod defaults;
 mod deploy;
 mod dotenv;
 mod error;
 mod fields;
+mod hazards;
 mod health;
 mod mounts;
 mod names;
@@ -84,6 +87,7 @@ struct Project<'a> {
     group: String,
     /// The data that the group already has.
     present: &'a GroupStorage,
+    dialect: defaults::Dialect,
 }
 
 /// Converts a Compose file.
@@ -109,6 +113,7 @@ pub fn import_into(
     let name = project_name(file["name"].take(), context, &variables, &notes)?;
     variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
     variables::interpolate_value(&mut file, "", &variables, &notes)?;
+    let dialect = defaults::Dialect::of(&file, &notes);
     let mut top = ComposeMapping::new(String::new(), file, &notes)?;
     // Compose ignores it too.
     top.take("version");
@@ -124,11 +129,12 @@ pub fn import_into(
         directory: context.directory,
         services: services.keys().cloned().collect(),
         networks: network::declared(&mut top, &name)?,
-        storage: mounts::ComposeStorage::declared(&mut top, &group, &name)?,
+        storage: mounts::ComposeStorage::declared(&mut top, &group, &name, present)?,
         variables,
         name,
         group,
         present,
+        dialect,
     };
     drop(top);
     let mut apps: BTreeMap<String, service::ComposeService> = BTreeMap::new();
@@ -149,9 +155,11 @@ pub fn import_into(
     names::link(&mut apps, &notes);
     let mut apps: Vec<service::ComposeService> = apps.into_values().collect();
     binds::attach(&mut apps, &project, &notes)?;
-    volumes::attach(&mut apps, &project, &notes);
+    volumes::attach(&mut apps, &project, &notes)?;
     volumes::check_renamed(&apps, &project)?;
     for app in &mut apps {
+        defaults::apply(app, &project, &notes);
+        hazards::check(app, &project)?;
         templates::expand(app, &project, &notes);
     }
     let secrets = apps.iter().flat_map(|app| app.secrets.clone()).collect();

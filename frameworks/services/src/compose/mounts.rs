@@ -5,10 +5,11 @@ use std::path::{Component, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::Project;
 use super::error::{ComposeError, ComposeSourceError};
 use super::fields::ComposeMapping;
 use super::service::ComposeService;
+use super::{GroupStorage, Project, label};
+use crate::core::data::LocalSource;
 
 /// The largest secret that the master stores, in bytes.
 pub(super) const VALUE_MAX: usize = 64 * 1024;
@@ -27,6 +28,8 @@ pub(super) struct ComposeVolume {
     /// Its name on an agent.
     pub(super) name: String,
     pub(super) is_external: bool,
+    /// The host path that its `driver_opts` bind.
+    device: Option<String>,
 }
 
 /// A secret or a config.
@@ -53,9 +56,10 @@ pub(super) struct VolumeMount {
     pub(super) no_copy: bool,
 }
 
-/// A bind mount whose source is relative to the file.
 #[derive(Debug)]
-pub(super) struct RelativeBind {
+pub(super) struct BindMount {
+    /// Whether the file has its source relative to itself.
+    pub(super) is_relative: bool,
     pub(super) path: PathBuf,
     pub(super) target: String,
     pub(super) is_read_only: bool,
@@ -75,17 +79,69 @@ fn identity(
     Ok((is_external, name))
 }
 
+/// The host path that a volume's `driver_opts` bind. Earlier releases ignored them, so it may have
+/// data of its own, which it then keeps.
+fn device(mut options: ComposeMapping<'_>, has_data: bool) -> Result<Option<String>, ComposeError> {
+    let (kind, flags, device) = (
+        options.text("type")?,
+        options.text("o")?,
+        options.text("device")?,
+    );
+    let is_bind = flags
+        .iter()
+        .flat_map(|it| it.split(','))
+        .any(|it| matches!(it, "bind" | "rbind"));
+    let message = match (kind, device) {
+        (None, None) if flags.is_none() => return Ok(None),
+        (_, Some(_)) if has_data => {
+            "is ignored, because the volume already has data of its own; to use the device, give the volume another key"
+        }
+        (_, Some(path)) if is_bind && path.starts_with('/') => {
+            options.note(
+                "",
+                "makes it a bind mount, which is not filled from the image",
+            );
+            return Ok(Some(path));
+        }
+        (Some(kind), Some(_)) if kind != "tmpfs" => {
+            return Err(ComposeError::UnmountedType {
+                key: options.at(""),
+                kind,
+            });
+        }
+        _ => "is ignored; the volume is a directory on the agent's disk",
+    };
+    options.note("", message);
+    Ok(None)
+}
+
 impl ComposeStorage {
     pub(super) fn declared(
         top: &mut ComposeMapping<'_>,
         group: &str,
         project: &str,
+        present: &GroupStorage,
     ) -> Result<Self, ComposeError> {
         let (mut volumes, mut files) = (BTreeMap::new(), BTreeMap::new());
         for (key, mut mapping) in top.named("volumes")? {
             mapping.accept_values("driver", &["local"]);
             let (is_external, name) = identity(&mut mapping, &key, project)?;
-            volumes.insert(key, ComposeVolume { name, is_external });
+            let has_data = present
+                .used
+                .contains(&LocalSource::NamedVolume(name.clone()))
+                || present
+                    .apps
+                    .values()
+                    .any(|it| it.persistent.contains(&label(&key)));
+            let device = device(mapping.inner("driver_opts")?, has_data)?;
+            volumes.insert(
+                key,
+                ComposeVolume {
+                    name,
+                    is_external,
+                    device,
+                },
+            );
         }
         for (kind, _) in FILE_KINDS {
             for (key, mut mapping) in top.named(kind)? {
@@ -239,19 +295,28 @@ fn mount(
         .inner("bind")?
         .accept_values("create_host_path", &["true"]);
     let no_copy = mapping.inner("volume")?.is_set("nocopy")?;
-    match (mapping.required("type")?.as_str(), mapping.text("source")?) {
+    let (mut kind, mut source) = (mapping.required("type")?, mapping.text("source")?);
+    let volume = source
+        .as_ref()
+        .and_then(|it| project.storage.volumes.get(it));
+    if let Some(device) = volume
+        .and_then(|it| it.device.clone())
+        .filter(|_| kind == "volume")
+    {
+        (kind, source) = ("bind".to_owned(), Some(device));
+    }
+    match (kind.as_str(), source) {
         ("bind", Some(source)) => {
             let path = host_path(&source, project)?;
             let mode = if is_read_only { "RO" } else { "RW" };
             let volume = json!({ "containerPath": target, "hostPath": path.to_string_lossy(), "mode": mode });
             service.volumes.push(volume);
-            if !source.starts_with(['/', '~']) {
-                service.relative_binds.push(RelativeBind {
-                    path,
-                    target,
-                    is_read_only,
-                });
-            }
+            service.binds.push(BindMount {
+                path,
+                target,
+                is_read_only,
+                is_relative: !source.starts_with(['/', '~']),
+            });
         }
         ("volume", volume)
             if volume

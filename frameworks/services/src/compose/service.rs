@@ -7,12 +7,15 @@ use serde_json::{Value, json};
 
 use super::error::ComposeError;
 use super::fields::ComposeMapping;
-use super::mounts::{RelativeBind, VolumeMount};
-use super::{Project, command, dotenv, health, label, mounts, names, network, options, resources};
+use super::mounts::{BindMount, VolumeMount};
+use super::{
+    Project, command, defaults, dotenv, health, label, mounts, names, network, options, resources,
+};
 use crate::core::data::{self, LocalSource};
 use crate::core::options::{
     ALIASES, DATA, DATA_ADOPT, EXPOSE, ON_SECRET_CHANGE, PUBLISH, SCHEDULE, STEP,
 };
+use crate::core::storage::ImageLookup;
 
 /// The note for keys that combine several definitions.
 pub(super) const RESOLVE_FIRST: &str =
@@ -30,7 +33,7 @@ pub(super) struct ComposeService {
     /// These become volumes once it is known which other services use them.
     pub(super) volume_mounts: Vec<VolumeMount>,
     /// These are among `volumes`, unless no agent allows them.
-    pub(super) relative_binds: Vec<RelativeBind>,
+    pub(super) binds: Vec<BindMount>,
     /// The named volumes on the agent to which it writes.
     pub(super) written_volumes: BTreeSet<String>,
     /// The items of the label [`DATA_ADOPT`].
@@ -49,11 +52,19 @@ pub(super) struct ComposeService {
     pub(super) exposed: Vec<String>,
     /// The apps that must have completed before it starts.
     pub(super) awaited_steps: Vec<String>,
+    /// Whether the file says when it restarts.
+    pub(super) has_restart_key: bool,
 }
 
 impl ComposeService {
     pub(super) fn parameter(&mut self, key: &str, value: &str) {
         self.parameters.push(json!({ "key": key, "value": value }));
+    }
+
+    pub(super) fn image(&self) -> &str {
+        self.app["container"]["docker"]["image"]
+            .as_str()
+            .unwrap_or_default()
     }
 
     /// The host paths and named volumes to which it writes.
@@ -136,12 +147,22 @@ pub(super) fn read(
     network::read(&mut mapping, project, &mut service)?;
     mounts::read(&mut mapping, project, &mut service)?;
     resources::read(&mut mapping, &mut service)?;
-    if let Some(check) = health::read(mapping.inner("healthcheck")?)? {
+    let of_image = match project.present.images.get(service.image()) {
+        Some(ImageLookup::Found { check, .. }) => check,
+        Some(ImageLookup::Failed(cause) | ImageLookup::Missing(cause)) => {
+            mapping.note(
+                "image",
+                &format!("cannot be read, so its VOLUME and HEALTHCHECK are unknown: {cause}"),
+            );
+            &Value::Null
+        }
+        None => &Value::Null,
+    };
+    if let Some(check) = health::read(mapping.inner("healthcheck")?, of_image)? {
         service.app["healthChecks"] = json!([check]);
     }
-    if let Some(seconds) = mapping.seconds("stop_grace_period")? {
-        service.app["taskKillGracePeriodSeconds"] = json!(seconds);
-    }
+    let grace = mapping.seconds("stop_grace_period")?;
+    service.app["taskKillGracePeriodSeconds"] = json!(grace.unwrap_or(defaults::GRACE_SECONDS));
     if mapping.is_set("tty")? {
         service.app["tty"] = json!(true);
     }

@@ -208,7 +208,7 @@ volumes: {data: }",
     );
     assert_eq!(
         web["labels"],
-        json!({"ALLOT_PUBLISH": "8080:80/tcp", "ALLOT_ALIASES": "web_1", "ALLOT_ON_SECRET_CHANGE": "restart"})
+        json!({"ALLOT_PUBLISH": "8080:80/tcp", "ALLOT_ALIASES": "web_1", "ALLOT_ON_SECRET_CHANGE": "restart", "ALLOT_RESTART": "never"})
     );
     assert_eq!(
         web["container"]["volumes"],
@@ -241,7 +241,7 @@ networks: {back: {internal: true}}",
     let b = &imported.group["apps"][1]["container"];
     assert_eq!(
         imported.group["apps"][0]["labels"],
-        json!({"ALLOT_PUBLISH": "127.0.0.1:80:81/tcp"})
+        json!({"ALLOT_PUBLISH": "127.0.0.1:80:81/tcp", "ALLOT_RESTART": "never"})
     );
     let (parsed, _) = crate::core::parse::app(
         &imported.group["apps"][0],
@@ -283,7 +283,7 @@ fn services_have_the_names_that_docker_gives_them() {
         labels(0)["ALLOT_ALIASES"],
         "database,db.local,main_db,pg,shop-db"
     );
-    assert_eq!(*labels(1), json!({}));
+    assert_eq!(*labels(1), json!({"ALLOT_RESTART": "never"}));
     assert!(
         !imported.notes.iter().any(|note| note.contains("name")),
         "{:?}",
@@ -396,7 +396,11 @@ fn a_setting_that_has_no_effect_is_reported_with_its_key() {
     }
     let plain =
         read("services: {a: {image: x, cpus: 1, mem_limit: 1g, restart: always, x-own: 1}}");
-    assert_eq!(plain.unwrap().notes, BTreeSet::new());
+    let notes = Vec::from_iter(plain.unwrap().notes);
+    assert!(
+        matches!(&notes[..], [it] if it.starts_with("the defaults are")),
+        "{notes:?}"
+    );
 }
 
 #[test]

@@ -6,8 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
+use super::defaults::Dialect;
 use super::error::ComposeError;
 use super::fields::ComposeWarnings;
 use super::mounts::{self, ComposeVolume, VolumeMount};
@@ -15,6 +16,7 @@ use super::service::ComposeService;
 use super::{Project, label};
 use crate::core::data::LocalSource;
 use crate::core::options::{DATA, UPDATE_PREFIX};
+use crate::core::storage::{AppStorage, ImageLookup};
 
 /// The size of a persistent volume, for which Compose has no key.
 const VOLUME_MIB: u64 = 1024;
@@ -37,6 +39,19 @@ impl ComposeService {
         self.parameter("volume", &format!("{name}:{}{options}", mount.target));
     }
 
+    /// Whether each of its tasks gets empty anonymous volumes, as under Swarm.
+    fn starts_empty(&self, project: &Project<'_>) -> bool {
+        let mut labels = self.app["labels"]
+            .as_object()
+            .into_iter()
+            .flat_map(|it| it.keys());
+        project.dialect == Dialect::Swarm
+            || self.is_global()
+            || self.asks_for_overlap()
+            || self.is_step()
+            || labels.any(|it| it.starts_with(UPDATE_PREFIX))
+    }
+
     fn uses(&self, key: &str) -> bool {
         self.volume_mounts
             .iter()
@@ -55,7 +70,10 @@ pub(super) fn attach(
     services: &mut [ComposeService],
     project: &Project<'_>,
     notes: &ComposeWarnings,
-) {
+) -> Result<(), ComposeError> {
+    for service in services.iter_mut() {
+        add_those_of_image(service, project);
+    }
     for (key, volume) in &project.storage.volumes {
         let users = Vec::from_iter(services.iter_mut().filter(|it| it.uses(key)));
         if !users.is_empty() {
@@ -68,9 +86,55 @@ pub(super) fn attach(
             .iter()
             .filter(|it| !it.is_read_only)
         {
-            keep_anonymous(service, mount, project, notes);
+            keep_anonymous(service, mount, project, notes)?;
         }
     }
+    Ok(())
+}
+
+/// Makes the image's `VOLUME`s anonymous ones, unless something else is mounted there. An image that
+/// cannot be read now is taken to have those that its app has.
+fn add_those_of_image(service: &mut ComposeService, project: &Project<'_>) {
+    let present = project.present.apps.get(&label(&service.name));
+    let declared = match project.present.images.get(service.image()) {
+        _ if service.starts_empty(project) => return,
+        Some(ImageLookup::Found { volumes, .. }) => volumes.clone(),
+        _ => {
+            let mounts = present.into_iter().flat_map(|it| &it.mounts);
+            let kept = mounts.filter(|(path, name)| **name == Some(anonymous_name(path)));
+            kept.map(|(path, _)| path.clone()).collect()
+        }
+    };
+    for target in declared {
+        let has_target = |it: &Value| {
+            let mut parts = it["value"]
+                .as_str()
+                .unwrap_or_default()
+                .split([':', ',', '=']);
+            ["mount", "tmpfs", "volume"]
+                .iter()
+                .any(|key| it["key"] == *key)
+                && parts.any(|it| it.trim_end_matches('/') == target)
+        };
+        if service.volume_mounts.iter().all(|it| it.target != target)
+            && service
+                .volumes
+                .iter()
+                .all(|it| it["containerPath"] != target)
+            && !service.parameters.iter().any(has_target)
+        {
+            service.volume_mounts.push(VolumeMount {
+                volume: None,
+                target,
+                is_read_only: false,
+                no_copy: false,
+            });
+        }
+    }
+}
+
+fn anonymous_name(target: &str) -> String {
+    format!("anonymous-{}", label(target))
 }
 
 fn attach_named(
@@ -151,37 +215,40 @@ fn keep_anonymous(
     mount: &VolumeMount,
     project: &Project<'_>,
     notes: &ComposeWarnings,
-) {
+) -> Result<(), ComposeError> {
     if service.label(DATA) == Some("disposable") {
-        return;
+        return Ok(());
     }
     let subject = format!(
         "services.{}.volumes: the anonymous volume at {}",
         service.name, mount.target
     );
-    let directory = format!("anonymous-{}", label(&mount.target));
+    let directory = anonymous_name(&mount.target);
     let present = project.present.apps.get(&label(&service.name));
-    let mut labels = service.app["labels"]
-        .as_object()
-        .into_iter()
-        .flat_map(|it| it.keys());
-    // Swarm, whose settings these are, starts each task with an empty one.
-    let is_for_swarm = service.is_global()
-        || service.asks_for_overlap()
-        || service.is_step()
-        || labels.any(|it| it.starts_with(UPDATE_PREFIX));
-    // A running app would be restarted, and lose the data that it has now.
-    let is_in_use = present.is_some_and(|it| it.anonymous.contains(&mount.target));
     let is_kept =
         present.is_some_and(|it| it.persistent.contains(&directory)) && !service.is_global();
     let is_unique = service
         .volumes
         .iter()
         .all(|it| it["containerPath"] != directory);
-    if !is_unique || (!is_kept && (is_for_swarm || is_in_use || !project.present.has_role)) {
-        return notes.add(format!(
+    if !is_unique || (!is_kept && (service.starts_empty(project) || !project.present.has_role)) {
+        notes.add(format!(
             "{subject} is empty after each restart; give it a name to keep its data"
         ));
+        return Ok(());
+    }
+    // An earlier import of the same image has left the files at this path in the task's sandbox.
+    let is_in_use = |it: &AppStorage| {
+        it.anonymous.contains(&mount.target)
+            || !it.mounts.contains_key(&mount.target)
+                && repository(&it.image) == repository(service.image())
+    };
+    if !project.present.is_forced && present.is_some_and(|it| it.has_tasks && is_in_use(it)) {
+        return Err(ComposeError::UnkeptData {
+            app: format!("{}/{}", project.group, label(&service.name)),
+            service: service.name.clone(),
+            path: mount.target.clone(),
+        });
     }
     notes.add(format!(
         "{subject} becomes a persistent volume of {VOLUME_MIB} MiB; for a cache, add the label {DATA}=disposable"
@@ -190,6 +257,12 @@ fn keep_anonymous(
     service.parameters.retain(|it| it["value"] != anonymous);
     service.add_persistent(&directory);
     service.mount_volume(&directory, mount);
+    Ok(())
+}
+
+fn repository(image: &str) -> &str {
+    let name = image.rsplit('/').next().unwrap_or_default();
+    name.split([':', '@']).next().unwrap_or_default()
 }
 
 /// Rejects a new service while the app of its earlier name still writes the same data.
@@ -197,26 +270,19 @@ pub(super) fn check_renamed(
     services: &[ComposeService],
     project: &Project<'_>,
 ) -> Result<(), ComposeError> {
-    let repository = |image: &str| {
-        let name = image.rsplit('/').next().unwrap_or_default();
-        name.split([':', '@']).next().unwrap_or_default().to_owned()
-    };
     let names = BTreeSet::from_iter(services.iter().map(|it| label(&it.name)));
     let orphans =
         (project.present.apps.iter()).filter(|(name, it)| it.has_tasks && !names.contains(*name));
     for (name, orphan) in orphans {
         let app = format!("{}/{name}", project.group);
         let is_successor = |it: &&ComposeService| {
-            let image = it.app["container"]["docker"]["image"]
-                .as_str()
-                .unwrap_or_default();
             let adopts = !it.written_volumes.is_empty()
                 && it
                     .adoptions
                     .iter()
                     .any(|it| it.contains(&format!("={app}:")));
             !project.present.apps.contains_key(&label(&it.name))
-                && repository(image) == repository(&orphan.image)
+                && repository(it.image()) == repository(&orphan.image)
                 && (adopts
                     || it
                         .written_sources()

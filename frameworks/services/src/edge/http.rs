@@ -70,6 +70,11 @@ pub(super) fn routes(routes: Routes<ServicesEdge>) -> Routes<ServicesEdge> {
             Access::PerObject,
             get(volumes::of_group),
         )
+        .route(
+            "/v1/images/{*group}",
+            Access::PerObject,
+            post(volumes::images),
+        )
         .fallback(Access::PerObject, any(marathon))
 }
 

@@ -1,4 +1,4 @@
-//! Resolves image tags at their registries when an app changes.
+//! Resolves image tags at their registries when an app changes, and reads images for an import.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,6 +6,8 @@ use std::time::Duration;
 use allotment_images::name::NameError;
 use allotment_images::{ImageReference, PullError, TagResolver};
 use tokio::sync::Semaphore;
+
+use crate::core::storage::ImageLookup;
 
 /// The maximum number of concurrent lookups, so that a group of thousands of apps does not open as
 /// many connections.
@@ -57,6 +59,21 @@ impl RegistryLookups {
     pub(super) async fn exposed_ports(&self, image: &str) -> Result<Vec<u16>, DigestLookupError> {
         let (tags, name) = self.resolver_for(image)?;
         self.limited(tags.exposed_ports(&name)).await
+    }
+
+    /// What an image declares, or why that is unknown.
+    pub(super) async fn declarations(&self, image: &str) -> ImageLookup {
+        let configuration = async {
+            let (tags, name) = self.resolver_for(image)?;
+            self.limited(tags.configuration(&name)).await
+        };
+        match configuration.await {
+            Ok(text) => ImageLookup::of_configuration(&text),
+            Err(DigestLookupError::Registry(error @ PullError::Unknown { .. })) => {
+                ImageLookup::Missing(error.to_string())
+            }
+            Err(error) => ImageLookup::Failed(error.to_string()),
+        }
     }
 
     fn resolver_for(

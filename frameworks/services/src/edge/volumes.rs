@@ -1,15 +1,19 @@
-//! `/v1/volumes`, for `allot volume`, and `/v1/storage`, for `allot app import`.
+//! `/v1/volumes`, for `allot volume`, and `/v1/storage` and `/v1/images`, for `allot app import`.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_framework_sdk::runtime::volumes::{VolumeClaims, VolumeRequest};
 use allotment_framework_sdk::runtime::{Failure, Leader};
 use allotment_framework_sdk::security::{AuthContext, Caller, Object, Right};
-use axum::extract::Path;
+use axum::body::Bytes;
+use axum::extract::{Path, State};
 use axum::{Extension, Json};
 
 use super::ServicesEdge;
+use super::http::ServicesProcessState;
 use crate::core::id::GroupId;
 use crate::core::response::ServicesResponse;
-use crate::core::storage::GroupStorage;
+use crate::core::storage::{GroupStorage, ImageLookup};
 use crate::core::{ServicesCore, denied_response};
 
 pub(super) async fn list(
@@ -37,14 +41,40 @@ pub(super) async fn of_group(
     Extension(caller): Extension<Caller>,
     Path(group): Path<String>,
 ) -> Result<Json<GroupStorage>, ServicesResponse> {
-    let group = GroupId::parse(&group)
-        .map_err(|error| ServicesResponse::invalid("/id", error.to_string()))?;
-    let permission = caller.may(Right::View, Object::App(group.as_str()));
-    permission.map_err(|error| denied_response(&caller, &error))?;
+    let group = permitted_group(&caller, Right::View, &group)?;
     Ok(Json(
         leader
             .handle
             .inspect(move |core| core.group_storage(&group))
             .await?,
     ))
+}
+
+/// Whoever may deploy in the group could also run these images.
+pub(super) async fn images(
+    State(process): ServicesProcessState,
+    Extension(caller): Extension<Caller>,
+    Path(group): Path<String>,
+    body: Bytes,
+) -> Result<Json<BTreeMap<String, ImageLookup>>, ServicesResponse> {
+    permitted_group(&caller, Right::Run, &group)?;
+    let names: BTreeSet<String> = serde_json::from_slice(&body).map_err(|error| {
+        ServicesResponse::error(
+            400,
+            format!("the body is not a list of image names: {error}"),
+        )
+    })?;
+    let lookups = names
+        .iter()
+        .map(|it| process.service.registries.declarations(it));
+    let found = futures_util::future::join_all(lookups).await;
+    Ok(Json(names.into_iter().zip(found).collect()))
+}
+
+fn permitted_group(caller: &Caller, right: Right, id: &str) -> Result<GroupId, ServicesResponse> {
+    let group =
+        GroupId::parse(id).map_err(|error| ServicesResponse::invalid("/id", error.to_string()))?;
+    let permission = caller.may(right, Object::App(group.as_str()));
+    permission.map_err(|error| denied_response(caller, &error))?;
+    Ok(group)
 }

@@ -7,12 +7,15 @@ use allotment_images::host_access::{self, HostAccess};
 use allotment_images::run_options::VolumeSource;
 use allotment_types::Role;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::core::ServicesCore;
 use crate::core::app::AppDefinition;
 use crate::core::constraint::ConstraintFields;
+use crate::core::container::AppVolume;
 use crate::core::data::{LocalSource, MOUNT_PARAMETERS};
 use crate::core::id::GroupId;
+use crate::core::options::RESTART_ENDED;
 
 /// The data of a group's apps, and what the cluster allows. Its JSON may change between releases.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +30,41 @@ pub struct GroupStorage {
     pub(crate) allowed_paths: Option<BTreeSet<PathBuf>>,
     /// New apps get a role, for which persistent volumes can be reserved.
     pub(crate) has_role: bool,
+    /// The import adds these two: the answer of `/v1/images`, and whether it has `--force`.
+    pub(crate) images: BTreeMap<String, ImageLookup>,
+    pub(crate) is_forced: bool,
+}
+
+/// What a registry says about an image.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum ImageLookup {
+    /// Its `VOLUME`s, and its `HEALTHCHECK` as Docker stores it.
+    Found {
+        volumes: BTreeSet<String>,
+        check: Value,
+    },
+    /// The registry does not have it.
+    Missing(String),
+    Failed(String),
+}
+
+impl ImageLookup {
+    pub(crate) fn of_configuration(text: &[u8]) -> Self {
+        let mut all: Value = serde_json::from_slice(text).unwrap_or_default();
+        let volumes = all["config"]["Volumes"]
+            .as_object()
+            .into_iter()
+            .flat_map(|it| it.keys());
+        let volumes = volumes
+            .map(|it| format!("/{}", it.trim_matches('/')))
+            .collect();
+        let check = all
+            .pointer_mut("/config/Healthcheck")
+            .map(Value::take)
+            .unwrap_or_default();
+        Self::Found { volumes, check }
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +79,12 @@ pub(crate) struct AppStorage {
     pub(crate) secrets: BTreeSet<String>,
     /// The paths in the container of its anonymous volumes.
     pub(crate) anonymous: BTreeSet<String>,
+    /// The paths in the container of all its mounts, each with the name of its volume, if any.
+    pub(crate) mounts: BTreeMap<String, Option<String>>,
+    /// Only the imports of release 0.3.0 and earlier set no grace period.
+    pub(crate) has_grace_period: bool,
+    /// The value of [`RESTART_ENDED`] that starts its ended instances again.
+    pub(crate) ended_until: Option<String>,
 }
 
 impl ServicesCore {
@@ -86,7 +130,22 @@ impl ServicesCore {
     fn app_storage(&self, app: &AppDefinition, image: &str) -> AppStorage {
         let defined = app.persistent_volumes().map(|(path, _)| path);
         let mounts = app.run_options(&MOUNT_PARAMETERS).volumes.into_iter();
+        let of_parameters = mounts.clone().map(|it| match it.source {
+            VolumeSource::Named(name) => (it.path, Some(name)),
+            _ => (it.path, None),
+        });
+        let volumes = app.container.iter().flat_map(|it| &it.volumes);
+        let of_volumes = volumes.map(|it| match it {
+            AppVolume::Host { container_path, .. }
+            | AppVolume::Persistent { container_path, .. }
+            | AppVolume::External { container_path, .. }
+            | AppVolume::Secret { container_path, .. } => (container_path.clone(), None),
+        });
+        let ended = self.last_end(app).map(|it| it.0.to_string());
         AppStorage {
+            mounts: of_volumes.chain(of_parameters).collect(),
+            has_grace_period: app.task_kill_grace_period_seconds.is_some(),
+            ended_until: ended.or_else(|| app.labels.get(RESTART_ENDED).cloned()),
             image: image.to_owned(),
             has_tasks: self.instances_of(&app.id).next().is_some(),
             persistent: self

@@ -67,6 +67,8 @@ pub const RESTART: &str = "ALLOT_RESTART";
 pub const RESTART_ATTEMPTS: &str = "ALLOT_RESTART_ATTEMPTS";
 /// The time within which those restarts count.
 pub const RESTART_WINDOW: &str = "ALLOT_RESTART_WINDOW";
+/// The instances that have ended by this time, in milliseconds since 1970, start again.
+pub(crate) const RESTART_ENDED: &str = "ALLOT_RESTART_ENDED";
 /// `vip`, or `dnsrr` for a name that resolves to the instances.
 pub const ENDPOINT_MODE: &str = "ALLOT_ENDPOINT_MODE";
 /// `keep`, or `restart` to replace the instances when one of their secrets changes.
@@ -227,7 +229,7 @@ pub(in crate::core) fn is_policy(label: &str) -> bool {
         ON_SECRET_CHANGE,
     ];
     prefixes.iter().any(|prefix| label.starts_with(prefix))
-        || [DATA, DATA_ABANDON, DATA_ADOPT, IMAGE_PORT].contains(&label)
+        || [DATA, DATA_ABANDON, DATA_ADOPT, IMAGE_PORT, RESTART_ENDED].contains(&label)
 }
 
 /// Whether a label starts like a policy, but is none.
@@ -247,6 +249,7 @@ pub(in crate::core) fn is_misspelled(label: &str) -> bool {
         RESTART,
         RESTART_ATTEMPTS,
         RESTART_WINDOW,
+        RESTART_ENDED,
         DATA,
         DATA_ABANDON,
         DATA_ADOPT,
@@ -335,6 +338,13 @@ impl AppDefinition {
             .get(SHUTDOWN_DELAY)
             .and_then(|text| duration(text));
         from_label.unwrap_or(default).min(SHUTDOWN_DELAY_MAX)
+    }
+
+    /// The value of [`RESTART_ENDED`].
+    pub(in crate::core) fn restarts_ended_until(&self) -> Result<Option<u64>, LabelValueError> {
+        self.label_value(RESTART_ENDED, "milliseconds since 1970", |it| {
+            it.parse().ok()
+        })
     }
 
     /// The value of [`WAIT_FOR_PORT`].

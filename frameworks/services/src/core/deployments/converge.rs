@@ -20,6 +20,9 @@ use crate::core::rolling::{self, RestartCounts};
 use crate::core::spread;
 use crate::core::{AppState, HeldApp, MasterConnectionState, ServicesCore};
 
+/// A shorter grace period may be less than the agent's default, which a running task already has.
+const FIRST_GRACE_SECONDS_MIN: u64 = 10;
+
 impl ServicesCore {
     /// Converges all changed apps, and tells the master whether offers are needed.
     pub(in crate::core) fn converge_changed_apps(&mut self, now: Timestamp) {
@@ -353,9 +356,18 @@ impl ServicesCore {
     pub(in crate::core) fn kill_task(&mut self, now: Timestamp, app: &AppId, id: &InstanceId) {
         let retry = self.settings.kill_retry;
         let is_connected = self.connection == MasterConnectionState::Connected;
+        let current = self
+            .apps
+            .get(app)
+            .and_then(|it| it.spec.task_kill_grace_period_seconds);
         let Some(instance) = self.instance_mut(app, id) else {
             return;
         };
+        // The update that gives an app its first grace period must not cut off a last save.
+        let has_own = instance.app.task_kill_grace_period_seconds.is_some();
+        let grace = current
+            .filter(|it| !has_own && *it >= FIRST_GRACE_SECONDS_MIN)
+            .map(std::time::Duration::from_secs);
         let Some(task) = &mut instance.task else {
             return;
         };
@@ -370,11 +382,7 @@ impl ServicesCore {
         self.counters.killed += u64::from(is_first_attempt);
         if is_connected {
             for (task, agent) in live {
-                self.call(Call::Kill {
-                    task,
-                    agent,
-                    grace: None,
-                });
+                self.call(Call::Kill { task, agent, grace });
             }
         }
         self.dirty.insert(app.clone());

@@ -14,6 +14,7 @@ use crate::core::app::AppDefinition;
 use crate::core::definitions::policies::RestartCondition;
 use crate::core::id::{AppId, AppVersion, InstanceId};
 use crate::core::instance::{InstanceGoal, InstanceTask};
+use crate::core::options::UPDATE_PREFIX;
 use crate::core::{ServicesCore, why};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +41,10 @@ impl ServicesCore {
         update: &Update,
     ) {
         let (run, slot) = (self.current_run(app), self.slot_of(id));
+        let is_never = |it: &AppDefinition| matches!(it.restart_policy(), Ok(Some(it)) if it.condition == RestartCondition::Never);
+        let is_incoming = (self.apps.get(app))
+            .is_some_and(|it| is_never(&it.spec) && !it.spec.is_step())
+            && self.has_predecessor(app, id);
         let Some(instance) = self.instance_mut(app, id) else {
             return;
         };
@@ -56,7 +61,14 @@ impl ServicesCore {
         let is_wanted = match policy.condition {
             RestartCondition::Always => true,
             RestartCondition::OnFailure => has_failed,
-            RestartCondition::Never => false,
+            // Another agent may be able to start it, and a failing update must not end the old
+            // instances. Steps and paced updates have their own rules for failures.
+            RestartCondition::Never => {
+                has_failed
+                    && (task.started_at.is_none() || is_incoming)
+                    && !instance.app.is_step()
+                    && matches!(instance.app.pacing(UPDATE_PREFIX), Ok(None))
+            }
         };
         if is_wanted && (policy.attempts_max).is_none_or(|max| instance.restarts.len() < max) {
             let at = policy.attempts_max.map(|_| AppVersion(now.as_millis()));
@@ -76,11 +88,30 @@ impl ServicesCore {
         self.remove_instance(app, id);
     }
 
+    /// Whether an instance of an earlier configuration still runs.
+    fn has_predecessor(&self, app: &AppId, id: &InstanceId) -> bool {
+        let config = self
+            .instances_of(app)
+            .find(|it| it.id == *id)
+            .map(|it| it.config());
+        self.instances_of(app).any(|it| {
+            Some(it.config()) < config && it.task.as_ref().is_some_and(|it| !it.is_dying())
+        })
+    }
+
     fn counts_for(&self, spec: &AppDefinition, ended: &EndedInstance) -> bool {
         match spec.is_scheduled() {
             true => ended.run.is_some() && ended.run == self.current_run(&spec.id),
-            false => ended.config == spec.version_info.last_config_change_at,
+            false => {
+                ended.config == spec.version_info.last_config_change_at
+                    && !matches!(spec.restarts_ended_until(), Ok(Some(at)) if ended.at.0 <= at)
+            }
         }
+    }
+
+    /// When the last of the instances that do not start again has ended.
+    pub(in crate::core) fn last_end(&self, spec: &AppDefinition) -> Option<AppVersion> {
+        self.ended_of(spec).map(|it| it.at).max()
     }
 
     /// The ended instances that belong to this definition.

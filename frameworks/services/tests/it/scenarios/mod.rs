@@ -12,6 +12,7 @@ mod failures;
 mod groups;
 mod habits;
 mod host_access;
+mod import_defaults;
 mod maintenance;
 mod network;
 mod placement;

@@ -9,12 +9,13 @@ use crate::core::response::ValidationProblems;
 use crate::core::waiting::coupled_constraints;
 
 pub(super) fn check(app: &AppDefinition, p: &mut ValidationProblems) {
-    let errors: [Option<LabelValueError>; 9] = [
+    let errors: [Option<LabelValueError>; 10] = [
         app.check_adoptions().err(),
         app.restart_policy().err(),
         app.pacing(options::UPDATE_PREFIX).err(),
         app.pacing(options::ROLLBACK_PREFIX).err(),
         app.autoscale_policy().err(),
+        app.restarts_ended_until().err(),
         app.schedule(Timestamp::ZERO).err(),
         one_of(app, options::ON_SECRET_CHANGE, "restart or keep"),
         one_of(app, options::ENDPOINT_MODE, "vip or dnsrr"),

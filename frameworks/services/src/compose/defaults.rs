@@ -1,0 +1,102 @@
+//! What the keys that a file lacks mean. That depends on whether it is meant for Compose or for Swarm.
+
+use serde_json::Value;
+
+use super::fields::ComposeWarnings;
+use super::service::ComposeService;
+use super::{Project, label};
+use crate::core::options;
+
+/// The time between a container's stop signal and SIGKILL, under both.
+pub(super) const GRACE_SECONDS: u64 = 10;
+/// Compose ignores these keys of `deploy`.
+const SWARM_KEYS: [&str; 5] = [
+    "endpoint_mode",
+    "labels",
+    "placement",
+    "rollback_config",
+    "update_config",
+];
+
+/// The program that a file is written for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Dialect {
+    Compose,
+    Swarm,
+}
+
+impl Dialect {
+    /// Decides by the keys that only Swarm uses, and says so.
+    pub(super) fn of(file: &Value, notes: &ComposeWarnings) -> Self {
+        let entries = |key: &str| file[key].as_object().into_iter().flatten();
+        let of_services = entries("services").find_map(|(name, service)| {
+            let deploy = &service["deploy"];
+            let has_mode = deploy["mode"].as_str().is_some_and(|it| it != "replicated");
+            let key = SWARM_KEYS.into_iter().find(|it| has_values(&deploy[it]));
+            let key = key.or_else(|| has_mode.then_some("mode"))?;
+            Some(format!("services.{name}.deploy.{key}"))
+        });
+        let overlay = entries("networks").find(|(_, it)| it["driver"] == "overlay");
+        let Some(key) = of_services.or_else(|| Some(format!("networks.{}.driver", overlay?.0)))
+        else {
+            notes.add(
+                "the defaults are Docker Compose's: a service without `restart` stays down after it exits, and an \
+                 unhealthy one keeps running; unlike there, that one gets no connections, and a restart resets the \
+                 files outside volumes",
+            );
+            return Self::Compose;
+        };
+        notes.add(format!(
+            "the defaults are Swarm's, because of {key}: a service restarts after it exits or becomes unhealthy, and \
+             with empty anonymous volumes"
+        ));
+        Self::Swarm
+    }
+}
+
+/// `docker compose config` writes an empty `placement` into every `deploy`.
+fn has_values(value: &Value) -> bool {
+    match value {
+        Value::Object(all) => all.values().any(has_values),
+        Value::Array(all) => !all.is_empty(),
+        other => !other.is_null(),
+    }
+}
+
+impl ComposeService {
+    /// Whether a label of the file asks for something that depends on restarts.
+    fn needs_restarts(&self) -> bool {
+        let own = [
+            options::AUTOSCALE_MAX,
+            options::AUTO_ROLLBACK,
+            options::RESTART_ATTEMPTS,
+        ];
+        self.is_global() || self.asks_for_overlap() || own.iter().any(|it| self.label(it).is_some())
+    }
+}
+
+/// Completes a service, once it is known whether it is a step.
+pub(super) fn apply(service: &mut ComposeService, project: &Project<'_>, notes: &ComposeWarnings) {
+    let present = project.present.apps.get(&label(&service.name));
+    if present.is_some_and(|it| it.has_tasks && !it.has_grace_period) && !service.is_step() {
+        notes.add(format!(
+            "services.{} restarts, because an earlier release has imported it with other defaults",
+            service.name
+        ));
+    }
+    if project.dialect == Dialect::Swarm || service.is_step() {
+        return;
+    }
+    if !service.needs_restarts() {
+        if let Some(check) = service.app.pointer_mut("/healthChecks/0") {
+            check["maxConsecutiveFailures"] = 0.into();
+        }
+        if !service.has_restart_key {
+            service.default_label(options::RESTART, "never");
+        }
+    }
+    // `docker compose up` starts the containers that have stopped.
+    if let Some(time) = present.and_then(|it| it.ended_until.as_deref()) {
+        service.default_label(options::RESTART_ENDED, time);
+    }
+}

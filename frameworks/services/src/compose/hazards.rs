@@ -1,0 +1,46 @@
+//! Rejects an import that would stop a service for a replacement that cannot start.
+
+use std::path::Path;
+
+use super::error::ComposeError;
+use super::service::ComposeService;
+use super::{Project, label};
+use crate::core::data::LocalSource;
+use crate::core::storage::ImageLookup;
+
+/// A service with data stops before its replacement starts.
+pub(super) fn check(service: &ComposeService, project: &Project<'_>) -> Result<(), ComposeError> {
+    let storage = project.present;
+    let present = storage.apps.get(&label(&service.name));
+    let Some(present) = present.filter(|it| it.has_tasks && !storage.is_forced) else {
+        return Ok(());
+    };
+    let has_persistent = service
+        .volumes
+        .iter()
+        .any(|it| it["persistent"].is_object());
+    if !has_persistent && (service.written_sources().next().is_none() || service.asks_for_overlap())
+    {
+        return Ok(());
+    }
+    let is_refused = |path: &&str| {
+        let source = LocalSource::HostPath(path.into());
+        let allowed = storage.allowed_paths.as_ref();
+        allowed.is_some_and(|all| !all.iter().any(|it| Path::new(path).starts_with(it)))
+            && !path.contains("{{")
+            && !storage.used.contains(&source)
+    };
+    let mut paths = service
+        .volumes
+        .iter()
+        .filter_map(|it| it["hostPath"].as_str());
+    let cause = match (storage.images.get(service.image()), paths.find(is_refused)) {
+        (Some(ImageLookup::Missing(cause)), _) if service.image() != present.image => cause.clone(),
+        (_, Some(path)) => {
+            format!("no agent allows {path}; allow it with `allot agent --host-path-volumes`")
+        }
+        _ => return Ok(()),
+    };
+    let service = service.name.clone();
+    Err(ComposeError::CannotStart { service, cause })
+}
