@@ -26,6 +26,11 @@ fn instances_on_a_hung_agent_are_suspect_and_then_replaced() {
     assert_eq!(ids(&site), before);
 
     site.process("agent-a").signal("STOP");
+    // The app may still be suspect from the restart, so only the node shows that the stop is noticed.
+    eventually("the node is suspect", || {
+        let nodes = site.allot(&["node", "list"]).ok();
+        nodes.contains("suspect").then_some(())
+    });
     eventually("the app is suspect", || {
         let apps = site.allot(&["app", "list"]).ok();
         (apps.contains("suspect") && apps.contains("1/2")).then_some(())
