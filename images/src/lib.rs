@@ -66,3 +66,20 @@ pub use self::{
     PullProgress as Progress, RegistrySettings as Registries, StoredImage as Image,
     TagResolver as Tags, compression as packing, local_image as made,
 };
+
+/// For Allotment's own crates. It is not offered, and may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    use crate::{ImageReference, PullError, TagResolver};
+
+    /// The JSON of the configuration of an image for this machine's platform.
+    ///
+    /// # Errors
+    /// [`PullError`].
+    pub async fn configuration(
+        tags: &TagResolver,
+        name: &ImageReference,
+    ) -> Result<Vec<u8>, PullError> {
+        tags.configuration(name).await
+    }
+}

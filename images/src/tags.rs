@@ -39,8 +39,7 @@ impl TagResolver {
     }
 
     /// The JSON of the configuration of the image for this machine's platform.
-    #[doc(hidden)]
-    pub async fn configuration(&self, name: &ImageReference) -> Result<Vec<u8>, PullError> {
+    pub(crate) async fn configuration(&self, name: &ImageReference) -> Result<Vec<u8>, PullError> {
         let (_, manifest) = self.0.platform_manifest(name, &|_| {}).await?;
         let text = self.0.small_blob(name, manifest.config(), &|_| {}).await?;
         Ok(Vec::from(&text[..]))

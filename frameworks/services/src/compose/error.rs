@@ -91,24 +91,6 @@ pub enum ComposeError {
          because one is inside the other; allow them with `allot agent --host-path-volumes`"
     )]
     NestedBinds { outer: PathBuf, inner: PathBuf },
-    #[error(
-        "services.{service} would stop, but its replacement could not start: {cause}; to stop it anyway, pass --force"
-    )]
-    CannotStart { service: String, cause: String },
-    #[error(
-        "services.{service} would restart without the files that it has in {path}, which an earlier import did not \
-         keep; if you need them, save them with `allot task exec {app} -- tar c -C {path} .`, and then pass --force"
-    )]
-    UnkeptData {
-        service: String,
-        app: String,
-        path: String,
-    },
-    #[error(
-        "{key} has the type {kind}, which agents do not mount for a volume; mount it on the agents, allow that path \
-         with `allot agent --host-path-volumes`, and use a bind mount"
-    )]
-    UnmountedType { key: String, kind: String },
 }
 
 /// Why the source of a mount, secret or config is unusable.

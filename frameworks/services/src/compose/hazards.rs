@@ -34,13 +34,23 @@ pub(super) fn check(service: &ComposeService, project: &Project<'_>) -> Result<(
         .volumes
         .iter()
         .filter_map(|it| it["hostPath"].as_str());
-    let cause = match (storage.images.get(service.image()), paths.find(is_refused)) {
-        (Some(ImageLookup::Missing(cause)), _) if service.image() != present.image => cause.clone(),
+    let (key, value, wanted) = match (storage.images.get(service.image()), paths.find(is_refused)) {
+        (Some(ImageLookup::Missing(cause)), _) if service.image() != present.image => (
+            "image",
+            service.image(),
+            format!("an image that exists ({cause})"),
+        ),
         (_, Some(path)) => {
-            format!("no agent allows {path}; allow it with `allot agent --host-path-volumes`")
+            let wanted = "a path that an agent allows with `allot agent --host-path-volumes`";
+            ("volumes", path, wanted.to_owned())
         }
         _ => return Ok(()),
     };
-    let service = service.name.clone();
-    Err(ComposeError::CannotStart { service, cause })
+    Err(ComposeError::InvalidValue {
+        key: format!("services.{}.{key}", service.name),
+        value: Box::new(value.into()),
+        expected: format!(
+            "{wanted}, or --force to stop the service for a replacement that cannot start"
+        ),
+    })
 }

@@ -104,10 +104,8 @@ fn device(mut options: ComposeMapping<'_>, has_data: bool) -> Result<Option<Stri
             return Ok(Some(path));
         }
         (Some(kind), Some(_)) if kind != "tmpfs" => {
-            return Err(ComposeError::UnmountedType {
-                key: options.at(""),
-                kind,
-            });
+            let expected = "a bind mount instead: mount it on the agents, and allow that path with `allot agent --host-path-volumes`";
+            return Err(options.invalid("type", &kind.into(), expected));
         }
         _ => "is ignored; the volume is a directory on the agent's disk",
     };

@@ -244,10 +244,15 @@ fn keep_anonymous(
                 && repository(&it.image) == repository(service.image())
     };
     if !project.present.is_forced && present.is_some_and(|it| it.has_tasks && is_in_use(it)) {
-        return Err(ComposeError::UnkeptData {
-            app: format!("{}/{}", project.group, label(&service.name)),
-            service: service.name.clone(),
-            path: mount.target.clone(),
+        let (name, path) = (&service.name, &mount.target);
+        return Err(ComposeError::InvalidValue {
+            key: format!("a volume of services.{name}, which an earlier import did not keep,"),
+            value: Box::new(path.as_str().into()),
+            expected: format!(
+                "`allot task exec {}/{} -- tar c -C {path} .` to save its files, and then --force to restart the service without them",
+                project.group,
+                label(name)
+            ),
         });
     }
     notes.add(format!(

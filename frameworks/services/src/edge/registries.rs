@@ -65,7 +65,8 @@ impl RegistryLookups {
     pub(super) async fn declarations(&self, image: &str) -> ImageLookup {
         let configuration = async {
             let (tags, name) = self.resolver_for(image)?;
-            self.limited(tags.configuration(&name)).await
+            self.limited(allotment_images::internal::configuration(tags, &name))
+                .await
         };
         match configuration.await {
             Ok(text) => ImageLookup::of_configuration(&text),

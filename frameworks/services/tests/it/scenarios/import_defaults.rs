@@ -131,7 +131,10 @@ fn a_service_with_data_does_not_stop_for_a_missing_image() {
     run(&mut w, first);
     assert!(import(&w, &file("x"), &missing, false).is_ok());
     let error = import(&w, &file("y"), &missing, false).unwrap_err();
-    assert!(error.contains("could not start: no such tag"), "{error}");
+    assert!(
+        error.contains("an image that exists (no such tag)"),
+        "{error}"
+    );
     assert!(import(&w, &file("y"), &missing, true).is_ok());
 }
 
@@ -155,7 +158,7 @@ fn the_options_of_a_driver_never_hide_data_or_give_an_empty_directory() {
     assert!(
         first_volume(&w, &nfs)
             .unwrap_err()
-            .contains("has the type nfs")
+            .contains("use a bind mount instead")
     );
     deploy(&mut w, &file("{}"));
     w.settle();
