@@ -53,7 +53,7 @@ fn steps_and_scripts_run_in_images() {
         stat -c %U written; cat written
         $one $IN --container-name=kept --container-writable sh -c 'echo kept > /file'
         $one --container-name=kept cat /file
-        $one --container-name=kept --container-mounts=.:/work cat /work/written 2>&1 | cut -c 1-13
+        $one --container-name=kept --container-mounts=.:/work cat /work/written 2>&1 | cut -c 1-13 | sort -r
         $one $IN --container-readonly --container-remap-root sh -c 'touch /file 2>&- || echo no file'
         $one $IN sh -c 'exit 7' 2> /dev/null; echo $?
         $one $IN sh -c 'kill -9 $$' 2> /dev/null; echo $?
