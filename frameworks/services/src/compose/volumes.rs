@@ -246,7 +246,9 @@ fn keep_anonymous(
     if !project.present.is_forced && present.is_some_and(|it| it.has_tasks && is_in_use(it)) {
         let (name, path) = (&service.name, &mount.target);
         return Err(ComposeError::InvalidValue {
-            key: format!("a volume of services.{name}, which an earlier import did not keep,"),
+            key: format!(
+                "services.{name} would lose files that an earlier import did not keep: its volume's path"
+            ),
             value: Box::new(path.as_str().into()),
             expected: format!(
                 "`allot task exec {}/{} -- tar c -C {path} .` to save its files, and then --force to restart the service without them",

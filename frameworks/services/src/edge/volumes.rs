@@ -50,7 +50,7 @@ pub(super) async fn of_group(
     ))
 }
 
-/// Whoever may deploy in the group could also run these images.
+/// This needs the permission to deploy in the group, with which the caller could run the images.
 pub(super) async fn images(
     State(process): ServicesProcessState,
     Extension(caller): Extension<Caller>,

@@ -53,6 +53,7 @@ pub(crate) struct ServicesScenario {
     pub(crate) tasks: BTreeMap<TaskId, ScenarioTask>,
     pub(crate) wants_offers: bool,
     pub(crate) revives: usize,
+    pub(crate) last_kill_grace: Option<Duration>,
     pub(crate) probes: Vec<InstanceProbe>,
     /// The published events.
     pub(crate) events: Vec<MarathonEvent>,
@@ -130,6 +131,7 @@ impl ServicesScenario {
             tasks: BTreeMap::new(),
             wants_offers: false,
             revives: 0,
+            last_kill_grace: None,
             probes: Vec::new(),
             events: Vec::new(),
             tags: Vec::new(),

@@ -128,7 +128,8 @@ impl ServicesScenario {
                 self.revives += 1;
             }
             Call::Suppress => self.wants_offers = false,
-            Call::Kill { task, .. } => {
+            Call::Kill { task, grace, .. } => {
+                self.last_kill_grace = grace;
                 if let Some(live) = self.tasks.get_mut(&task) {
                     live.kill_wanted = true;
                 }

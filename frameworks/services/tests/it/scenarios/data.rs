@@ -288,7 +288,7 @@ impl Trial {
             Form::Compose(service, rest) | Form::EarlierImport(service, rest) => {
                 let service = service.replace('N', &n.to_string());
                 let mut apps = import(&format!(
-                    "services:\n  db: {{image: x, scale: {n}, environment: {env}, {service}}}\n{rest}"
+                    "services:\n  db: {{image: x, restart: always, scale: {n}, environment: {env}, {service}}}\n{rest}"
                 ));
                 if matches!(self.form, Form::EarlierImport(..)) {
                     for app in apps.as_array_mut().unwrap() {
@@ -299,7 +299,7 @@ impl Trial {
             }
             Form::InCluster(service) => {
                 let file = format!(
-                    "services: {{db: {{image: x, scale: {n}, environment: {env}, {service}}}}}"
+                    "services: {{db: {{image: x, restart: always, scale: {n}, environment: {env}, {service}}}}}"
                 );
                 deploy(&mut self.w, &file);
             }

@@ -104,6 +104,23 @@ fn an_update_that_crashes_before_it_is_healthy_leaves_the_old_instance_running()
 }
 
 #[test]
+fn a_task_of_an_earlier_import_gets_the_new_grace_period() {
+    let mut w = cluster(&[]);
+    let mut earlier = apps_of(import(&w, DB, &json!({ "failed": "" }), false).unwrap());
+    earlier[0]
+        .as_object_mut()
+        .unwrap()
+        .remove("taskKillGracePeriodSeconds");
+    put(&mut w, &earlier);
+    w.settle();
+    for (file, grace) in [(DB, Some(10)), ("services: {db: {image: y}}", None)] {
+        deploy(&mut w, file);
+        w.settle();
+        assert_eq!(w.last_kill_grace.map(|it| it.as_secs()), grace);
+    }
+}
+
+#[test]
 fn the_volume_of_an_image_is_named_before_it_is_emptied_and_outlives_an_outage() {
     let mut w = cluster(&[]);
     deploy(&mut w, DB);
