@@ -243,8 +243,9 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
             .then_some(SubmissionWait::Quiet(WhenHeld::Fail))
     };
     let code = report_submitted(ctx, &accepted, wait).await;
-    if lacks_project && !matches!(code, Ok(ExitCode::SUCCESS)) {
-        project::absolute_path_note(&named).inspect(|it| output::note(it));
+    if lacks_project {
+        let has_failed = !matches!(code, Ok(ExitCode::SUCCESS));
+        project::absolute_path_note(&named, has_failed).inspect(|it| output::note(it));
     }
     // A wait looks for notes only around the current directory.
     let unseen = (job.directory.iter()).filter(|it| code.is_err() || !directory.starts_with(it));

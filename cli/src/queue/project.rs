@@ -12,7 +12,7 @@ use allotment_batch::internal::client::projects::{upload, upload_over};
 use allotment_projects::choice::{ProjectChoice, ProjectRequest};
 use allotment_projects::command::{NamedPaths, mentioned};
 use allotment_projects::format_size;
-use allotment_projects::internal::{followed_links, lacks_results, origin_of};
+use allotment_projects::internal::{access_note, followed_links, lacks_results, origin_of};
 use allotment_projects::omission::OmissionCause;
 use allotment_projects::selection::{ProjectError, Selection};
 use allotment_projects::snapshot::Snapshot;
@@ -130,6 +130,9 @@ pub(crate) fn choose(request: &ProjectRequest) -> anyhow::Result<ProjectChoice> 
     if let Some(note) = &choice.note {
         output::note(&note.to_string());
     }
+    if let Some(note) = choice.selection.as_ref().and_then(access_note) {
+        output::note(&note.to_string());
+    }
     Ok(choice)
 }
 
@@ -171,8 +174,13 @@ pub(crate) fn note_unread_input() {
     }
 }
 
-/// A possible cause of the failure of a command without a project.
-pub(crate) fn absolute_path_note(words: &[impl AsRef<[u8]>]) -> Option<String> {
+/// A possible cause of a wrong result of a command without a project. A pipe or a list hides a
+/// failure. Any other command that succeeds has found its file, on a shared file system.
+pub(crate) fn absolute_path_note(words: &[impl AsRef<[u8]>], has_failed: bool) -> Option<String> {
+    let hides_failure = |word: &[u8]| word.iter().any(|it| b"|;\n".contains(it));
+    if !has_failed && !words.iter().any(|it| hides_failure(it.as_ref())) {
+        return None;
+    }
     let current = (std::env::current_dir().ok()).filter(|it| it.parent().is_some())?;
     let words = Vec::from_iter(words.iter().map(|it| it.as_ref().to_owned()));
     let mut texts = mentioned(&words).into_iter().flat_map(String::from_utf8);

@@ -31,8 +31,9 @@ pub(super) fn notes(words: &[String], update: &Update) -> Vec<String> {
             "the command wrote {name}{others}, but nothing comes back without a project; pass `--project .`"
         ));
     }
-    if update.state == TaskState::TaskFailed {
-        notes.extend(absolute_path_note(words));
-    }
+    notes.extend(absolute_path_note(
+        words,
+        update.state == TaskState::TaskFailed,
+    ));
     notes
 }

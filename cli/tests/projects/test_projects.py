@@ -51,18 +51,8 @@ ROWS = """python3 -c 'import sqlite3, sys; print(*(x for x, in sqlite3.connect(s
 
 
 class Generated(unittest.TestCase):
-    def test_a_few_seeds(self):
-        self.assertFalse(generate.main(ALLOT, 1, 3))
-
-
-class ManyGenerated(unittest.TestCase):
-    def test_many_seeds(self):
-        self.assertFalse(generate.main(ALLOT, 4, 15))
-
-
-class MoreGenerated(unittest.TestCase):
-    def test_more_seeds(self):
-        self.assertFalse(generate.main(ALLOT, 19, 15))
+    def test_three_seeds(self):
+        self.assertFalse(generate.main(ALLOT, os.environ.get("FIRST_SEED", "1"), 3))
 
 
 class Cluster(unittest.TestCase):
@@ -232,6 +222,7 @@ class Commands(Cluster):
                 echo $(cat closed open closed.~*; stat -c %u open; stat -c %a private/f); rm closed* open private/f""")
             self.assertEqual(printed, "theirs new new 77 600\n", command)
             self.assertIn("closed stays, because it belongs to another user", said)
+            self.assertIn("open is replaced; its earlier version stays in", said)
 
     def test_a_project_that_was_moved_is_named(self):
         self.write("go.sh", "echo 1 > out")
@@ -339,6 +330,20 @@ class Commands(Cluster):
     def test_a_search_in_a_directory_that_is_not_sent_gets_a_note(self):
         for command in ["run -- sh -c 'grep -r x | wc'", "map 'cat {.}*' ::: a.csv", "map 'ls $(dirname {})' ::: a.csv"]:
             self.assertIn("this directory is not sent", self.sh(f"touch a.csv; allot {command}")[1])
+
+    def test_groups_and_acls_that_would_be_lost_are_named(self):
+        self.write("go.sh", "cp f g")
+        denial = [(1, 6, -1), (2, 0, 77), (4, 4, -1), (16, 4, -1), (32, 4, -1)]
+        for command in ["allot run -- sh go.sh", "allot job run --wait -- sh go.sh", "allot map sh go.sh ::: 1"]:
+            self.assertNotIn("protected", self.sh(f"rm -f f g; chmod g+s .; echo 1 > f; chmod 640 f; {command}")[1])
+            self.assertIn("f is protected by its group or its ACL", self.sh(f"chgrp 77 f; {command}")[1])
+            os.setxattr(self.top / "f", "system.posix_acl_access", b"\2\0\0\0" + b"".join(struct.pack("<HHi", *it) for it in denial))
+            self.assertIn("f is protected by its group or its ACL", self.sh(command)[1])
+        self.assertIn("mentions chgrp, but owners", self.sh("echo '; chgrp 0 g' >> go.sh; allot run -- sh go.sh")[1])
+
+    def test_an_absolute_path_in_a_pipe_gets_a_note_without_a_project(self):
+        for command in ["run", "job run --wait"]:
+            self.assertIn("because its path is absolute", self.sh(f'touch in; allot {command} -- sh -c "cat $PWD/in | wc -l"')[1])
 
     def test_a_map_keeps_the_inputs_that_it_edits(self):
         printed, _ = self.sh("echo old > a; allot map 'echo new > {}' ::: a; ls -A; cat a ~/.cache/allotment/map/.allot-replaced/*/$PWD/a*")

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::command::NamedPaths;
-use crate::scripts::MentionedPaths;
+use crate::scripts::Mentions;
 use crate::selection::{ExcessiveSize, ProjectError, Selection};
 
 /// The mode bits of a directory in which all users write, such as `/tmp`.
@@ -66,8 +66,9 @@ impl ProjectRequest {
     pub fn choose(&self) -> Result<ProjectChoice, ProjectError> {
         let mut choice = self.select()?;
         if let Some(selection) = &mut choice.selection {
-            let mentioned = MentionedPaths::find(selection, &self.current, &self.named);
+            let mentioned = Mentions::find(selection, &self.current, &self.named);
             selection.mentioned = mentioned.absolute;
+            selection.access_program = mentioned.access_program;
             choice.note = choice
                 .note
                 .or_else(|| mentioned.relative.map(NotWhole::Outside));

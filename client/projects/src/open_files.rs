@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nix::errno::Errno;
 use nix::libc;
 use rustix::fs::OFlags;
 
@@ -32,21 +33,34 @@ pub(crate) fn lock_file(directory: &File, name: &[u8]) -> Option<File> {
     None
 }
 
-/// Whether any process has this local file of the user's open for writing. The kernel then refuses a
-/// lease on it.
-#[expect(unsafe_code, reason = "leases have no safe wrapper")]
-pub(crate) fn has_writer(directory: &File, name: &[u8]) -> bool {
+/// Whether a process has a file of the user's open for writing. A network file system has no leases,
+/// so only the process `caller` is examined there.
+pub(crate) fn has_writer(directory: &File, name: &[u8], caller: Option<u32>) -> bool {
     let Ok(file) = files::open_entry(directory, name, OFlags::RDONLY) else {
         return false;
     };
+    refuses_lease(&file).unwrap_or_else(|| {
+        let has_open = |(caller, it): (u32, Metadata)| written_inodes(caller).contains(&it.ino());
+        caller.zip(file.metadata().ok()).is_some_and(has_open)
+    })
+}
+
+/// The kernel refuses a read lease while a file has a writer. `None` if it cannot have a lease.
+#[expect(unsafe_code, reason = "leases have no safe wrapper")]
+fn refuses_lease(file: &File) -> Option<bool> {
+    rustix::fs::fstatfs(file)
+        .ok()
+        .filter(|it| !origin::is_on_network(it))?;
     // SAFETY: the descriptor is open, and these commands take an integer.
-    let control =
-        |command, value: libc::c_int| unsafe { libc::fcntl(file.as_raw_fd(), command, value) };
+    let control = |command, value: libc::c_int| {
+        Errno::result(unsafe { libc::fcntl(file.as_raw_fd(), command, value) })
+    };
     // A writer that comes before the close causes a signal, and the default one would be fatal.
-    rustix::fs::fstatfs(&file).is_ok_and(|it| !origin::is_on_network(&it))
-        && control(F_SETSIG, libc::SIGURG) == 0
-        && control(libc::F_SETLEASE, libc::F_RDLCK) != 0
-        && nix::errno::Errno::last() == nix::errno::Errno::EAGAIN
+    control(F_SETSIG, libc::SIGURG).ok()?;
+    match control(libc::F_SETLEASE, libc::F_RDLCK) {
+        Ok(_) => Some(false),
+        Err(errno) => (errno == Errno::EAGAIN).then_some(true),
+    }
 }
 
 /// The links to the open files of a process whose access, as a mode, has these bits of the `mask`.

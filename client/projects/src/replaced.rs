@@ -21,7 +21,7 @@ pub(crate) fn create(root: &File, submitted_ns: u64) -> io::Result<Vec<u8>> {
     let is_new = rustix::fs::mkdirat(root, DIRECTORY, files::permissions(0o777)).is_ok();
     let parent = files::open_directory(root, DIRECTORY)?;
     if is_new {
-        // Whoever may write to the project must be able to keep files, whatever this user's umask.
+        // Every user with write access to the project needs it here too, whatever this user's umask.
         let mode = rustix::fs::Mode::from_raw_mode(FileStamp::of(root)?.mode & 0o3777);
         let _has_no_modes = rustix::fs::fchmod(&parent, mode);
         files::create_entry(&parent, b".gitignore", 0o666)?.write_all(b"*\n")?;

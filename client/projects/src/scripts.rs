@@ -11,6 +11,8 @@ use crate::selection::Selection;
 
 /// Programs read these without being told.
 pub(crate) const BUILD_FILES: [&[u8]; 4] = [b"GNUmakefile", b"Makefile", b"Snakefile", b"makefile"];
+/// What these do to a file does not come back.
+const ACCESS_PROGRAMS: [&str; 3] = ["chgrp", "chown", "setfacl"];
 const SCRIPTS_MAX: usize = 100;
 const SCRIPT_LEN_MAX: u64 = 256 << 10;
 const TOTAL_LEN_MAX: u64 = 2 << 20;
@@ -23,13 +25,15 @@ const MACHINE_DIRECTORIES: [&str; 9] = [
     "/bin", "/dev", "/etc", "/lib", "/proc", "/run", "/sbin", "/sys", "/usr",
 ];
 
-/// The paths outside a project that its command mentions.
+/// What a command mentions that its project cannot provide.
 #[derive(Debug, Default)]
-pub(crate) struct MentionedPaths {
+pub(crate) struct Mentions {
     /// The first one that begins with `..`, and that the user has.
     pub(crate) relative: Option<PathBuf>,
     /// Those that the user has, and those in `/tmp`. A pattern or a new file stands for its directory.
     pub(crate) absolute: Vec<String>,
+    /// One of [`ACCESS_PROGRAMS`].
+    pub(crate) access_program: Option<&'static str>,
 }
 
 fn is_in_path(byte: &u8) -> bool {
@@ -88,7 +92,7 @@ fn paths_after<'a>(text: &'a [u8], start: &'a str) -> impl Iterator<Item = (&'a 
     })
 }
 
-impl MentionedPaths {
+impl Mentions {
     /// `current` is the directory in which the command has `named` its files.
     pub(crate) fn find(selection: &Selection, current: &Path, named: &NamedPaths) -> Self {
         let Ok(start) = current.strip_prefix(&selection.root) else {
@@ -98,6 +102,10 @@ impl MentionedPaths {
         Self {
             relative: relative(&texts, &selection.root, current),
             absolute: absolute(&texts, &selection.root),
+            access_program: ACCESS_PROGRAMS.into_iter().find(|name| {
+                let words = |text| memchr::memmem::find(text, name.as_bytes());
+                texts.iter().any(|it| words(it).is_some())
+            }),
         }
     }
 }

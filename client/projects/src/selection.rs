@@ -75,6 +75,8 @@ pub struct Selection {
     pub(crate) is_whole: bool,
     /// The absolute paths outside it that its command may need.
     pub(crate) mentioned: Vec<String>,
+    /// A program that its command mentions, and that sets owners, groups or ACLs.
+    pub(crate) access_program: Option<&'static str>,
 }
 
 /// The rules of each directory that was listed.
@@ -209,6 +211,7 @@ impl Selection {
             followed: BTreeSet::new(),
             is_whole: false,
             mentioned: Vec::new(),
+            access_program: None,
         }
     }
 

@@ -5,13 +5,13 @@ use std::io;
 
 use rustix::fs::{AtFlags, FileType, Gid, OFlags, XattrFlags};
 
+use crate::access::ACL_ATTRIBUTE;
 use crate::archive::ResultHeader;
 use crate::files::{self, FileStamp, UMASK};
 use crate::result_mark;
 
 /// A result has these permissions only if its command or the user's umask has asked for them.
 const TASK_UMASK: u32 = 0o022;
-const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
 
 /// The mode with which the command has probably created a file, before its umask. A default ACL
 /// ignores the umask, so the group of a shared directory can write such a file.

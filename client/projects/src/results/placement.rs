@@ -6,13 +6,14 @@ use std::io;
 use rustix::fs::{FileType, OFlags};
 use rustix::io::Errno;
 
+use super::removal::Replacement;
 use super::{ResultDelivery, attributes, lock, rename};
 use crate::archive::ResultHeader;
 use crate::delivery::ResultOrigin;
 use crate::digest::read_chunks;
 use crate::files::{self, FileStamp};
 use crate::notes::ResultNote;
-use crate::open_files::{has_writer, lock_file, written_inodes};
+use crate::open_files::{has_writer, lock_file};
 use crate::{journals, result_mark};
 
 /// What a name in the user's directory holds.
@@ -271,10 +272,7 @@ impl ResultDelivery<'_> {
             let _has_no_attributes = attributes::inherit(&draft, directory, name);
             attributes::set_mode(&draft, header, own_mode)?;
         }
-        let is_open = || {
-            let of_caller = |caller| written_inodes(caller).contains(&stamp.inode);
-            has_writer(directory, name) || self.directory.caller.is_some_and(of_caller)
-        };
+        let is_open = || has_writer(directory, name, self.directory.caller);
         let is_writable = are_files && stamp.mode & 0o200 != 0;
         let is_seen = placement == Placement::ReplaceSeen;
         let at = (directory, directory_path, name);
@@ -283,8 +281,13 @@ impl ResultDelivery<'_> {
             None if is_foreign && are_files || is_seen && is_writable && is_open() => {
                 let mut draft = files::open_entry(directory, &self.draft, OFlags::RDONLY)?;
                 let mut file = files::open_entry(directory, name, OFlags::RDWR)?;
+                let how = if is_foreign {
+                    Replacement::OfAnotherUser
+                } else {
+                    Replacement::InPlace
+                };
                 let reserved = files::reserve(&file, FileStamp::of(&draft)?.len);
-                if let Err(error) = reserved.and_then(|()| self.keep_seen(at, existing, false)) {
+                if let Err(error) = reserved.and_then(|()| self.keep_seen(at, existing, how)) {
                     self.unkept = Some(error);
                     return Ok(Vacancy::Blocked);
                 }
@@ -298,7 +301,7 @@ impl ResultDelivery<'_> {
                 return Ok(Vacancy::Replaceable);
             }
             None => {
-                if is_seen && let Err(error) = self.keep_seen(at, existing, true) {
+                if is_seen && let Err(error) = self.keep_seen(at, existing, Replacement::ByRename) {
                     self.unkept = Some(error);
                     return Ok(Vacancy::Blocked);
                 }

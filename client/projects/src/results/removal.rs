@@ -25,6 +25,22 @@ const USERS_VERSIONS: Range<usize> = 1..101;
 /// The user is told whenever this much has been kept.
 const UNNOTED_LEN_MAX: u64 = 256 << 20;
 
+/// How a result takes the place of the version that its command got.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Replacement {
+    ByRename,
+    InPlace,
+    /// In place too. Its owner cannot read the copy, so the submitter must know of it.
+    OfAnotherUser,
+}
+
+impl Replacement {
+    /// Most commands replace a file, which alone is no reason for a note.
+    fn needs_note(self, is_incomplete: bool, unnoted_len: u64) -> bool {
+        self == Self::OfAnotherUser || is_incomplete || unnoted_len > UNNOTED_LEN_MAX
+    }
+}
+
 fn copy(directory: &File, name: &[u8], kept: &File, kept_name: &[u8]) -> io::Result<()> {
     if let Ok(target) = files::read_link(directory, name) {
         return Ok(rustix::fs::symlinkat(target, kept, kept_name)?);
@@ -167,22 +183,53 @@ impl ResultDelivery<'_> {
     /// Keeps the version that the command got. Nothing would show that the command has moved it to
     /// its agent's `/tmp`, or has overwritten it for lack of an input.
     ///
-    /// It becomes a hard link if it `loses_name`, so that a reader never misses that name.
+    /// Before a rename it becomes a hard link, so that a reader never misses its name.
     pub(super) fn keep_seen(
         &mut self,
         (directory, directory_path, name): (&File, &[u8], &[u8]),
         existing: &ExistingFile,
-        loses_name: bool,
+        how: Replacement,
     ) -> io::Result<()> {
-        let (len, path) = (existing.stamp.len, files::join(directory_path, name));
-        let versions = if existing.is_users() {
+        let path = files::join(directory_path, name);
+        let Some((kept, free)) =
+            self.find_room_for_seen(directory_path, name, existing.is_users())?
+        else {
+            if existing.is_users() {
+                let path = as_path(&path).display();
+                let text = format!(
+                    "{path} has been replaced so often that no further copies of it are kept"
+                );
+                self.report.note(ResultNote::Remark(text));
+            }
+            return Ok(());
+        };
+        let kept_name = files::split(&free).1;
+        let link = || rustix::fs::linkat(directory, name, &kept, kept_name, AtFlags::empty());
+        if how != Replacement::ByRename || link().is_err() {
+            copy(directory, name, &kept, kept_name).inspect_err(|_| {
+                let _not_created = rustix::fs::unlinkat(&kept, kept_name, AtFlags::empty());
+            })?;
+        }
+        self.directory.unnoted_len += existing.stamp.len;
+        if how.needs_note(self.directory.is_incomplete, self.directory.unnoted_len) {
+            self.directory.unnoted_len = 0;
+            self.note_replaced(&path, false, &free);
+        }
+        Ok(())
+    }
+
+    /// As [`Self::find_room`], but outside the project if possible. `None` if all versions are taken.
+    fn find_room_for_seen(
+        &mut self,
+        directory_path: &[u8],
+        name: &[u8],
+        is_users: bool,
+    ) -> io::Result<Option<(File, Vec<u8>)>> {
+        let versions = if is_users {
             USERS_VERSIONS
         } else {
             SEEN_VERSIONS
         };
-        // Most commands replace a file, which alone is no reason for a note.
-        let has_note =
-            self.directory.is_incomplete || self.directory.unnoted_len + len > UNNOTED_LEN_MAX;
         let store =
             (self.directory.outside_store.as_ref()).filter(|_| !self.directory.is_incomplete);
         let outside = store.and_then(|(top, project)| {
@@ -190,37 +237,15 @@ impl ResultDelivery<'_> {
             replaced::create_outside(top, &below, self.origin.submitted_ns).ok()
         });
         let room = match outside {
-            Some((kept, path)) => self
-                .free_path(&kept, &path, name, versions)
-                .map(|it| (kept, it)),
+            Some((kept, path)) => {
+                (self.free_path(&kept, &path, name, versions)).map(|it| (kept, it))
+            }
             None => self.find_room(directory_path, name, versions),
         };
-        let (kept, free) = match room {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                if existing.is_users() {
-                    let text = format!(
-                        "{} has been replaced so often that no further copies of it are kept",
-                        as_path(&path).display()
-                    );
-                    self.report.note(ResultNote::Remark(text));
-                }
-                return Ok(());
-            }
-            found => found?,
-        };
-        let kept_name = files::split(&free).1;
-        let link = || rustix::fs::linkat(directory, name, &kept, kept_name, AtFlags::empty());
-        if !loses_name || link().is_err() {
-            copy(directory, name, &kept, kept_name).inspect_err(|_| {
-                let _not_created = rustix::fs::unlinkat(&kept, kept_name, AtFlags::empty());
-            })?;
+        match room {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(None),
+            found => found.map(Some),
         }
-        self.directory.unnoted_len += len;
-        if has_note {
-            self.directory.unnoted_len = 0;
-            self.note_replaced(&path, false, &free);
-        }
-        Ok(())
     }
 
     fn note_replaced(&mut self, path: &[u8], is_deleted: bool, kept: &[u8]) {

@@ -171,7 +171,7 @@ impl MapResults {
             body = rest?;
             self.has_lost_files |= outcome.is_error && !outcome.is_start_failure();
             if failure.is_some() && self.n_failed == 0 && self.returns_files && !self.has_project {
-                let note = absolute_path_note(&[item.label.to_string()]);
+                let note = absolute_path_note(&[item.label.to_string()], true);
                 note.inspect(|it| self.progress.bar().suspend(|| output::note(it)));
             }
         } else if outcome.is_error {
