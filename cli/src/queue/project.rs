@@ -12,7 +12,7 @@ use allotment_batch::internal::client::projects::{upload, upload_over};
 use allotment_projects::choice::{ProjectChoice, ProjectRequest};
 use allotment_projects::command::{NamedPaths, mentioned};
 use allotment_projects::format_size;
-use allotment_projects::internal::{access_note, followed_links, lacks_results, origin_of};
+use allotment_projects::internal::{AccessNote, followed_links, lacks_results, origin_of};
 use allotment_projects::omission::OmissionCause;
 use allotment_projects::selection::{ProjectError, Selection};
 use allotment_projects::snapshot::Snapshot;
@@ -130,7 +130,7 @@ pub(crate) fn choose(request: &ProjectRequest) -> anyhow::Result<ProjectChoice> 
     if let Some(note) = &choice.note {
         output::note(&note.to_string());
     }
-    if let Some(note) = choice.selection.as_ref().and_then(access_note) {
+    if let Some(note) = choice.selection.as_ref().and_then(AccessNote::of) {
         output::note(&note.to_string());
     }
     Ok(choice)
@@ -277,6 +277,7 @@ async fn send_once(
     else {
         return Ok(None);
     };
+    let has_note = note.is_some() || AccessNote::of(&selection).is_some();
     let followed = followed_links(&selection).clone();
     let snapshot = take_snapshot(selection)?;
     if let Some(run) = PendingRun::abandoned(|it| it.root == snapshot.root).last() {
@@ -309,7 +310,7 @@ async fn send_once(
         submitted_ns,
         followed,
         named: request.named.paths.clone(),
-        has_note: note.is_some(),
+        has_note,
     }))
 }
 

@@ -335,11 +335,24 @@ class Commands(Cluster):
         self.write("go.sh", "cp f g")
         denial = [(1, 6, -1), (2, 0, 77), (4, 4, -1), (16, 4, -1), (32, 4, -1)]
         for command in ["allot run -- sh go.sh", "allot job run --wait -- sh go.sh", "allot map sh go.sh ::: 1"]:
-            self.assertNotIn("protected", self.sh(f"rm -f f g; chmod g+s .; echo 1 > f; chmod 640 f; {command}")[1])
-            self.assertIn("f is protected by its group or its ACL", self.sh(f"chgrp 77 f; {command}")[1])
+            self.assertNotIn("protects", self.sh(f"rm -f f g; chmod g+s .; echo 1 > f; chmod 640 f; {command}")[1])
+            self.assertIn("an ACL protects f", self.sh(f"chgrp 77 f; {command}")[1])
             os.setxattr(self.top / "f", "system.posix_acl_access", b"\2\0\0\0" + b"".join(struct.pack("<HHi", *it) for it in denial))
-            self.assertIn("f is protected by its group or its ACL", self.sh(command)[1])
+            self.assertIn("an ACL protects f", self.sh(command)[1])
+        self.write("pool.py", "import allotment; allotment.Executor(1, cpus=0.1, mem=128).submit(int).result()")
+        for command in ["allot map gzip -k ::: f", "$PYTHON pool.py"]:
+            self.assertIn("an ACL protects f", self.sh(command)[1])
+        self.sh("rm f* g; echo 1 > f")
         self.assertIn("mentions chgrp, but owners", self.sh("echo '; chgrp 0 g' >> go.sh; allot run -- sh go.sh")[1])
+
+    def test_every_version_of_a_private_file_stays_private(self):
+        self.write("go.sh", "echo $1 >> f; echo 1 > new; echo ready; until [ -e $2 ]; do sleep 0.1; done; echo end | tee -a f new")
+        printed, said = self.sh("""echo 0 > f; touch out; chgrp 77 f out; chmod 660 f out; gate=$(mktemp -u)
+            id=$(submit --stdout out -- sh go.sh a $gate); soon "allot logs $id | grep ready"; allot job fetch $id >&2
+            chmod 600 new; touch $gate; allot job wait $id >&2; stat -c '%n %a %g' f out; stat -c %a new
+            allot job run --array 1-2 --wait -- sh go.sh %a $gate >&2; stat -c '%a %g' f.~*; rm $gate
+            umask 077; allot job run --wait --stdout log -- echo >&2; stat -c %a log""")
+        self.assertEqual(printed, "f 660 77\nout 660 77\n600\n660 77\n600\n", said)
 
     def test_an_absolute_path_in_a_pipe_gets_a_note_without_a_project(self):
         for command in ["run", "job run --wait"]:

@@ -6,7 +6,7 @@
 //!   goes with it. [`selection`] lists the files, without the [`omission`]s and what `ignore_files`
 //!   exclude, with the help of `git` and within the limits of `size`. [`snapshot`] reads them into a
 //!   [`manifest`] of [`digest`]s with their `origin`, and `named_files` those of one input of a map.
-//!   `access` warns of the permissions that stay at home.
+//!   `access` has the rules for groups and ACLs, which stay at home.
 //!   `live` follows the later changes for an executor, also those through `memory_maps`.
 //! - The queue and the agents store the contents in [`packs`]. A [`task`] says where to get them.
 //! - A `tracked` directory shows what a command has changed, and `watch` where to look. An agent's is
@@ -64,7 +64,7 @@ mod watch;
 /// For Allotment's own crates. It is not offered, and may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::access::{AccessNote, access_note};
+    pub use crate::access::{AccessNote, inherit_access, is_shared_directory};
     pub use crate::archive::{DataChecksum, MAGIC, ResultHeader, archive_end, file_header};
     pub use crate::collect::{stream_results, verify, write_results};
     pub use crate::leftovers::{LEFTOVERS_FILE, LEFTOVERS_REMARK, LEFTOVERS_TIME};

@@ -3,12 +3,11 @@
 use std::fs::File;
 use std::io;
 
-use rustix::fs::{AtFlags, FileType, Gid, OFlags, XattrFlags};
+use rustix::fs::{AtFlags, FileType, OFlags};
 
-use crate::access::ACL_ATTRIBUTE;
+use crate::access::inherit_access;
 use crate::archive::ResultHeader;
 use crate::files::{self, FileStamp, UMASK};
-use crate::result_mark;
 
 /// A result has these permissions only if its command or the user's umask has asked for them.
 const TASK_UMASK: u32 = 0o022;
@@ -39,25 +38,21 @@ fn merged_mode(mode: u32, base: Option<u32>, own: Option<u32>, umask: u32) -> u3
     (own.unwrap_or(base) & !removed | added) & 0o777
 }
 
-/// Gives a draft what a write into the user's file `name` would have kept, as far as that is permitted.
-pub(super) fn inherit(draft: &File, directory: &File, name: &[u8]) -> io::Result<()> {
-    let file = files::open_entry(directory, name, OFlags::RDONLY)?;
-    let group = Gid::from_raw(rustix::fs::fstat(&file)?.st_gid);
-    let _not_a_member = rustix::fs::fchown(draft, None, Some(group));
-    // The directory's default ACL may admit users whom the file has not admitted.
-    let _has_none = rustix::fs::fremovexattr(draft, ACL_ATTRIBUTE);
-    let (mut names, mut value) = ([0; 1024], [0; 4096]);
-    let len = rustix::fs::flistxattr(&file, &mut names[..])?;
-    for name in names[..len].split(|it| *it == 0) {
-        let is_users = name.starts_with(b"user.") && name != result_mark::ATTRIBUTE.as_bytes();
-        if (is_users || name == ACL_ATTRIBUTE.as_bytes())
-            && let Ok(len) = rustix::fs::fgetxattr(&file, name, &mut value[..])
-        {
-            let _not_permitted =
-                rustix::fs::fsetxattr(draft, name, &value[..len], XattrFlags::empty());
-        }
+/// Protects a draft like the user's file `name`, whether it replaces that or is saved beside it.
+pub(super) fn protect_like(
+    draft: &File,
+    directory: &File,
+    name: &[u8],
+    existing: FileStamp,
+) -> io::Result<()> {
+    let mode = FileStamp::of(draft)?.mode & 0o777 & (existing.mode | !0o066);
+    if let Ok(file) = files::open_entry(directory, name, OFlags::RDONLY) {
+        inherit_access(draft, &file);
     }
-    Ok(())
+    Ok(rustix::fs::fchmod(
+        draft,
+        rustix::fs::Mode::from_raw_mode(mode),
+    )?)
 }
 
 /// `own` is the mode of the user's version. Otherwise the file was created with the command's mode.

@@ -275,6 +275,11 @@ impl ResultDelivery<'_> {
             written => written,
         };
         let placed = written.and_then(|contents| {
+            let existing = FileStamp::at(&directory, name)?;
+            if let Some(existing) = existing.filter(|it| it.kind().is_file() && kind.is_file()) {
+                let draft = files::open_entry(&directory, &draft, OFlags::RDONLY)?;
+                let _has_no_modes = attributes::protect_like(&draft, &directory, name, existing);
+            }
             self.place(
                 (&directory, &directory_path),
                 (name, first, is_outside),

@@ -267,9 +267,9 @@ impl ResultDelivery<'_> {
         let stamp = existing.stamp;
         let are_files = stamp.kind().is_file() && FileType::from_raw_mode(header.mode).is_file();
         let own_mode = are_files.then_some(stamp.mode);
-        if are_files {
+        // A command that has not seen the file has not chosen to open it to other users.
+        if are_files && header.base.is_some() {
             let draft = files::open_entry(directory, &self.draft, OFlags::RDONLY)?;
-            let _has_no_attributes = attributes::inherit(&draft, directory, name);
             attributes::set_mode(&draft, header, own_mode)?;
         }
         let is_open = || has_writer(directory, name, self.directory.caller);

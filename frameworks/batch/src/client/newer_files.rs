@@ -27,7 +27,7 @@ pub(crate) struct FetchedJob {
     pub(super) ended: Option<SystemTime>,
     has_failed: bool,
     /// Its other results follow the projects' rule, so its streams too replace only results.
-    keeps_edits: bool,
+    pub(super) keeps_edits: bool,
 }
 
 impl From<&JobView> for FetchedJob {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use allotment_files::internal::{Draft, FileMode};
@@ -205,11 +206,17 @@ fn write_chunk(
     if target.exists() && !target.is_file() {
         return std::fs::write(target, piece.data());
     }
+    let is_stream = job.keeps_edits && ResultsArchive::at(path).is_none();
     let draft = match pending.take().filter(|_| piece.offset() > 0) {
         Some(draft) => draft,
+        None if is_stream => draft_as_by_shell(&target)?,
         None => Draft::create(&target, FileMode::Private)?,
     };
-    if !file_chunks::write_into(piece, draft.file())? {
+    let mut piece = piece.clone();
+    if is_stream {
+        piece.mode = draft.file().metadata()?.permissions().mode();
+    }
+    if !file_chunks::write_into(&piece, draft.file())? {
         *pending = Some(draft);
         return Ok(());
     }
@@ -222,4 +229,17 @@ fn write_chunk(
         return archive.unpack(file, &root).map_err(io::Error::other);
     }
     newer.place(job, draft, &target)
+}
+
+/// A draft with the permissions that a shell's `>` would leave.
+fn draft_as_by_shell(target: &Path) -> io::Result<Draft> {
+    let Ok(existing) = File::open(target) else {
+        return Draft::create(target, FileMode::Umask);
+    };
+    let draft = Draft::create(target, FileMode::Private)?;
+    allotment_projects::internal::inherit_access(draft.file(), &existing);
+    draft
+        .file()
+        .set_permissions(existing.metadata()?.permissions())?;
+    Ok(draft)
 }

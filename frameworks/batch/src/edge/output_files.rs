@@ -237,6 +237,12 @@ impl OutputFiles {
             let path = destination.with_file_name(name);
             match create_temporary(&path, existing.as_ref(), file.mode.is_none()) {
                 Ok(handle) => {
+                    if !must_replace
+                        && file.mode.is_none()
+                        && let Ok(existing) = File::open(&destination)
+                    {
+                        allotment_projects::internal::inherit_access(&handle, &existing);
+                    }
                     self.written.push(PendingOutputFile {
                         path,
                         destination,

@@ -17,6 +17,7 @@ use allotment_functions::map::sources::{Grouping, InputSink, Source, Sources, Va
 use allotment_functions::map::template::{Template, TemplateOptions};
 use allotment_functions::map::upload::{NotSent, Uploads, file_len};
 use allotment_functions::map::{CHUNK_LEN, CHUNK_MAX, MapInput};
+use allotment_projects::internal::{AccessNote, is_shared_directory};
 use anyhow::{Context as _, anyhow, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -453,6 +454,8 @@ impl MapInputs {
                 uploads: std::mem::take(&mut self.uploads),
                 inputs: &self,
                 notes: LimitedNotes::new(bar.clone()),
+                access_notes: (self.sends_inputs && is_shared_directory(".".as_ref()))
+                    .then(|| LimitedNotes::new(bar.clone())),
                 finished,
                 sender,
                 chunk: Vec::new(),
@@ -522,6 +525,8 @@ struct MapInputReader<'a> {
     inputs: &'a MapInputs,
     uploads: Uploads,
     notes: LimitedNotes<NotSent>,
+    /// Set in a shared directory, whose inputs may be protected from some of its users.
+    access_notes: Option<LimitedNotes<AccessNote>>,
     finished: FinishedItems,
     sender: mpsc::Sender<MapInputChunk>,
     chunk: Vec<MapInput<MapItem>>,
@@ -556,6 +561,12 @@ impl MapInputReader<'_> {
                 .omissions
                 .drain(..)
                 .for_each(|it| self.notes.add(&it));
+            if let Some(notes) = &mut self.access_notes {
+                let paths = values
+                    .iter()
+                    .map(|it| Path::new(std::ffi::OsStr::from_bytes(it)));
+                (paths.filter_map(AccessNote::of_input)).for_each(|it| notes.add(&it));
+            }
             spec.into()
         })
     }
