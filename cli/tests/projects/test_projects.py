@@ -354,6 +354,13 @@ class Commands(Cluster):
             umask 077; allot job run --wait --stdout log -- echo >&2; stat -c %a log""")
         self.assertEqual(printed, "f 660 77\nout 660 77\n600\n660 77\n600\n", said)
 
+    def test_results_are_as_private_as_the_submission_and_the_targets_of_links(self):
+        self.write("go.sh", "mkdir -p d; echo 1 | tee linked d/f > /dev/null")
+        printed, said = self.sh("""mkdir -m 700 ../closed; install -m 600 /dev/null ../secret; ln -s ../closed d; ln -s ../secret linked
+            allot run -- sh go.sh; stat -c %a d.~* linked.~*
+            id=$(umask 077; submit --project . -- touch made); allot job wait $id >&2; stat -c %a made""")
+        self.assertEqual(printed, "700\n600\n600\n", said)
+
     def test_an_absolute_path_in_a_pipe_gets_a_note_without_a_project(self):
         for command in ["run", "job run --wait"]:
             self.assertIn("because its path is absolute", self.sh(f'touch in; allot {command} -- sh -c "cat $PWD/in | wc -l"')[1])
@@ -585,6 +592,18 @@ class Executor(Cluster):
     def python(self, text):
         self.write("main.py", "from allotment import Executor\nfrom pathlib import Path\nimport os\n" + textwrap.dedent(text))
         return self.sh("$PYTHON main.py")
+
+    def test_a_protected_file_that_comes_later_is_named(self):
+        _, said = self.python("""
+            import allotment, os
+            os.chmod(".", 0o2775)
+            with allotment.Executor(1, cpus=0.1, mem=128) as pool:
+                pool.submit(int).result()
+                Path("late").touch(0o640)
+                os.chown("late", -1, 77)
+                pool.submit(int).result()
+            """)
+        self.assertIn("an ACL protects late", said)
 
     def test_a_log_that_a_worker_keeps_open_loses_no_line(self):
         printed, _ = self.python("""

@@ -72,10 +72,8 @@ fn denies_reading(acl: &[u8]) -> bool {
 
 /// Whether a new file with the same mode would admit further users.
 fn is_protected(path: &Path, mode: u32) -> bool {
-    let (mut acl, group_of) = ([0; 1024], |it: &Path| {
-        it.symlink_metadata().ok().map(|it| it.gid())
-    });
-    let len = rustix::fs::lgetxattr(path, ACL_ATTRIBUTE, &mut acl[..]).unwrap_or(0);
+    let (mut acl, group_of) = ([0; 1024], |it: &Path| it.metadata().ok().map(|it| it.gid()));
+    let len = rustix::fs::getxattr(path, ACL_ATTRIBUTE, &mut acl[..]).unwrap_or(0);
     denies_reading(&acl[..len])
         || mode & 0o044 == 0o040 && group_of(path) != path.parent().and_then(group_of)
 }
@@ -108,10 +106,9 @@ impl AccessNote {
         }
     }
 
-    /// The note for an input of a map, in the current directory.
-    pub fn of_input(path: &Path) -> Option<Self> {
-        let mode = path.symlink_metadata().ok()?.mode();
-        is_protected(&Path::new(".").join(path), mode)
-            .then(|| Self::Protected(vec![path.to_owned()]))
+    /// The note for one file below `root` that is sent later, such as an input of a map.
+    pub fn of_file(root: &Path, path: &Path) -> Option<Self> {
+        let mode = root.join(path).metadata().ok()?.mode();
+        is_protected(&root.join(path), mode).then(|| Self::Protected(vec![path.to_owned()]))
     }
 }

@@ -8,6 +8,7 @@ use std::io::{Read as _, Seek as _, SeekFrom};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::access::{AccessNote, is_shared_directory};
 use crate::digest::CHUNK_LEN;
 use crate::files::{self, FileStamp, as_path};
 use crate::ignore_files::{IgnoreFiles, is_ignore_file};
@@ -58,6 +59,8 @@ pub struct LiveProject {
     has_news: bool,
     left_out: BTreeSet<PathBuf>,
     has_reached_limit: bool,
+    /// Whether its files may be protected from some users of its directory.
+    is_shared: bool,
     notes: Vec<String>,
 }
 
@@ -95,6 +98,7 @@ impl LiveProject {
             has_news: false,
             left_out: BTreeSet::new(),
             has_reached_limit: false,
+            is_shared: is_shared_directory(&snapshot.root),
             notes: Vec::new(),
         };
         (project.watcher.iter_mut()).for_each(|it| it.has_opened = Some(true));
@@ -353,6 +357,10 @@ impl LiveProject {
                     }
                 },
             };
+            if self.is_shared && !self.entries.contains_key(&path) {
+                let note = AccessNote::of_file(&self.selection.root, as_path(&path));
+                self.notes.extend(note.map(|it| it.to_string()));
+            }
             self.set(path.clone(), version);
             (self.entries.entry(path)).and_modify(|it| it.stamp = Some(stamp));
         }

@@ -74,9 +74,9 @@ pub struct ProjectOrigin {
     host: String,
     /// Otherwise the snapshot has only the files that its command names.
     pub is_whole: bool,
-    /// Whether the user's umask lets the group write. That of a task then does too.
+    /// The user's umask, which a task gets too.
     #[serde(default)]
-    pub is_group_writable: bool,
+    pub umask: Option<u32>,
     /// The absolute paths outside it that the user has, and that its command may need.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mentioned: Vec<String>,
@@ -88,7 +88,7 @@ impl ProjectOrigin {
             directory: DirectoryIdentity::of(root.to_owned())?,
             host: kernel_value("hostname"),
             is_whole,
-            is_group_writable: *crate::files::UMASK & 0o020 == 0,
+            umask: Some(*crate::files::UMASK),
             mentioned,
         })
     }

@@ -208,9 +208,9 @@ pub(in super::super) struct LaunchRequest {
     /// Set if a task without an image has its project at the user's own path.
     #[prost(message, optional, boxed, tag = "31")]
     pub(in super::super) project: Option<Box<ProjectMount>>,
-    /// Whether its umask lets the group write, as that of its project's user does.
-    #[prost(bool, tag = "32")]
-    pub(in super::super) is_group_writable: bool,
+    /// The umask of its project's user.
+    #[prost(uint32, optional, tag = "32")]
+    pub(in super::super) umask: Option<u32>,
 }
 
 /// The mount point of a project, whose directories the host may lack.

@@ -77,11 +77,8 @@ pub(in super::super) fn task_plan(
         die_with_init,
         hardening,
     )
-    .with_umask(if launch.is_group_writable {
-        0o002
-    } else {
-        0o022
-    })
+    // The task must be able to use its own files, and other users must not change them.
+    .with_umask(launch.umask.map_or(0o022, |it| it & 0o077 | 0o002))
     .with_stdin(stdin_file_name(launch)?))
 }
 

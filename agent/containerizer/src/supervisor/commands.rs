@@ -348,7 +348,7 @@ impl LauncherSupervisor {
             .confinement
             .disk_limit_bytes
             .filter(|_| self.settings.limits_disk() && parent_number.is_none());
-        request.is_group_writable = project.is_group_writable;
+        request.umask = project.umask;
         if let Some(placement) = project.placement {
             project::enter(&mut request, &launch, placement);
         }
@@ -502,7 +502,7 @@ impl LauncherSupervisor {
                 .zip(launch.image.as_ref())
                 .map(|(image, requested)| Box::new(image.to_wire(&launch.container, requested))),
             project: None,
-            is_group_writable: false,
+            umask: None,
             network: false,
             n_shared: 0,
             hostname: provided.and_then(|provided| provided.hostname.clone()),

@@ -38,6 +38,13 @@ fn merged_mode(mode: u32, base: Option<u32>, own: Option<u32>, umask: u32) -> u3
     (own.unwrap_or(base) & !removed | added) & 0o777
 }
 
+/// What an entry is, or leads to. A local command would have written there.
+pub(super) fn followed(directory: &File, name: &[u8]) -> Option<FileStamp> {
+    rustix::fs::statat(directory, name, AtFlags::empty())
+        .ok()
+        .map(FileStamp::from)
+}
+
 /// Protects a draft like the user's file `name`, whether it replaces that or is saved beside it.
 pub(super) fn protect_like(
     draft: &File,

@@ -275,7 +275,11 @@ impl ResultDelivery<'_> {
             written => written,
         };
         let placed = written.and_then(|contents| {
-            let existing = FileStamp::at(&directory, name)?;
+            // A command that has replaced a link by a file has not written to its target.
+            let existing = match header.base.is_some() && header.base_mode.is_none() {
+                true => FileStamp::at(&directory, name)?,
+                false => attributes::followed(&directory, name),
+            };
             if let Some(existing) = existing.filter(|it| it.kind().is_file() && kind.is_file()) {
                 let draft = files::open_entry(&directory, &draft, OFlags::RDONLY)?;
                 let _has_no_modes = attributes::protect_like(&draft, &directory, name, existing);
@@ -389,10 +393,16 @@ impl ResultDelivery<'_> {
         let (mut directory, mut path) = (self.directory.root.try_clone()?, Vec::new());
         let origin = self.origin;
         'names: for (depth, name) in files::names(wanted).filter(|it| !it.is_empty()).enumerate() {
+            let wanted_name = name;
             for name in origin
                 .versions_of(name)
                 .skip((guarded == Some(depth)).into())
             {
+                // A directory that stands in for the target of a link is as closed as that.
+                let target =
+                    (name != wanted_name).then(|| attributes::followed(&directory, wanted_name));
+                let target = target.flatten().filter(|it| it.kind().is_dir());
+                let mode = mode & target.map_or(!0, |it| it.mode | 0o700);
                 let created = rustix::fs::mkdirat(&directory, &*name, files::permissions(mode));
                 match created {
                     Ok(()) => drop(self.changed.insert(path.clone())),

@@ -39,7 +39,8 @@ const ATTEMPTS: u32 = 3;
 pub(crate) struct StagedProject {
     /// Set if the task has it at the user's own path.
     pub(crate) placement: Option<ProjectPlacement>,
-    pub(crate) is_group_writable: bool,
+    /// That of its user.
+    pub(crate) umask: Option<u32>,
 }
 
 /// The checkout of a running task.
@@ -280,7 +281,7 @@ impl LentCheckout {
             }
             Ok(StagedProject {
                 placement,
-                is_group_writable: origin.is_some_and(|it| it.is_group_writable),
+                umask: origin.and_then(|it| it.umask),
             })
         })
     }

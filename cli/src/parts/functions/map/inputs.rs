@@ -565,7 +565,8 @@ impl MapInputReader<'_> {
                 let paths = values
                     .iter()
                     .map(|it| Path::new(std::ffi::OsStr::from_bytes(it)));
-                (paths.filter_map(AccessNote::of_input)).for_each(|it| notes.add(&it));
+                (paths.filter_map(|it| AccessNote::of_file(".".as_ref(), it)))
+                    .for_each(|it| notes.add(&it));
             }
             spec.into()
         })
