@@ -32,7 +32,16 @@ fn run_cases(file: &str, patterns: &[&str], n_tests: usize) {
 #[test]
 #[ignore = "needs grpcio"]
 fn the_proto_files_describe_every_method_and_generate_a_working_client() {
-    run_cases("test_protocols.py", &["test_"], 17);
+    // Each run has a deadline, which a slow machine would miss with all of them in one.
+    for (pattern, n_tests) in [
+        (".GeneratedClient.", 2),
+        (".JobOptions.test_a_", 6),
+        (".JobOptions.test_an_", 2),
+        ("*.JobOptions.test_[!a]*", 4),
+        (".Routes.", 3),
+    ] {
+        run_cases("test_protocols.py", &[pattern], n_tests);
+    }
 }
 
 #[test]
