@@ -62,7 +62,11 @@ fn a_viewer_sees_each_failure_and_an_administrator_manages_replicas() {
     let versions = json!([env!("CARGO_PKG_VERSION")]);
     let agents = json!({ "total": 1, "responding": 1, "versions": versions });
     assert_eq!(healthy["agents"], agents);
-    let table = site.as_user("user1", &["status"]).ok();
+    // The command gives up after 4 s, which a busy machine can need.
+    let table = eventually("the viewer gets the status", || {
+        let shown = site.as_user("user1", &["status"]);
+        (shown.code == 0).then_some(shown.stdout)
+    });
     assert!(
         table.contains("can stop master, services, batch"),
         "{table}"

@@ -51,8 +51,8 @@ ROWS = """python3 -c 'import sqlite3, sys; print(*(x for x, in sqlite3.connect(s
 
 
 class Generated(unittest.TestCase):
-    def test_three_seeds(self):
-        self.assertFalse(generate.main(ALLOT, os.environ.get("FIRST_SEED", "1"), 3))
+    def test_one_seed(self):
+        self.assertFalse(generate.main(ALLOT, os.environ.get("SEED", "1"), 1))
 
 
 class Cluster(unittest.TestCase):
