@@ -184,7 +184,7 @@ fn show(format: OutputFormat, directory: PathBuf) -> anyhow::Result<()> {
     let choice = flags.request(&[""; 0])?.as_ref().map(choose).transpose()?;
     let snapshot = take_snapshot(
         choice
-            .and_then(|it| it.selection)
+            .and_then(|(choice, _)| choice.selection)
             .context("no directory is selected")?,
     )?;
     let sent = snapshot

@@ -124,16 +124,17 @@ pub(crate) fn homes() -> Vec<PathBuf> {
         .collect()
 }
 
-/// Lists the files that go with a command, and says why if that is not its whole directory.
-pub(crate) fn choose(request: &ProjectRequest) -> anyhow::Result<ProjectChoice> {
+/// Lists the files that go with a command, and says what it may lack. Also returns whether it has
+/// said anything.
+pub(crate) fn choose(request: &ProjectRequest) -> anyhow::Result<(ProjectChoice, bool)> {
     let choice = request.choose().map_err(usage)?;
-    if let Some(note) = &choice.note {
-        output::note(&note.to_string());
-    }
-    if let Some(note) = choice.selection.as_ref().and_then(AccessNote::of) {
-        output::note(&note.to_string());
-    }
-    Ok(choice)
+    let access = choice.selection.as_ref().and_then(AccessNote::of);
+    let notes = [
+        choice.note.as_ref().map(ToString::to_string),
+        access.map(|it| it.to_string()),
+    ];
+    notes.iter().flatten().for_each(|it| output::note(it));
+    Ok((choice, notes.iter().any(Option::is_some)))
 }
 
 /// Tells the user if a command is about to run without the directory that it may need.
@@ -268,16 +269,17 @@ async fn send_once(
     request: &ProjectRequest,
 ) -> anyhow::Result<Option<SentProject>> {
     let submitted_ns = allotment_framework_sdk::runtime::now().as_nanos();
-    let ProjectChoice {
-        selection: Some(selection),
-        start,
-        note,
-        ..
-    } = choose(request)?
+    let (
+        ProjectChoice {
+            selection: Some(selection),
+            start,
+            ..
+        },
+        has_note,
+    ) = choose(request)?
     else {
         return Ok(None);
     };
-    let has_note = note.is_some() || AccessNote::of(&selection).is_some();
     let followed = followed_links(&selection).clone();
     let snapshot = take_snapshot(selection)?;
     if let Some(run) = PendingRun::abandoned(|it| it.root == snapshot.root).last() {

@@ -361,6 +361,13 @@ class Commands(Cluster):
             id=$(umask 077; submit --project . -- touch made); allot job wait $id >&2; stat -c %a made""")
         self.assertEqual(printed, "700\n600\n600\n", said)
 
+    def test_a_directory_that_the_user_has_deleted_comes_back_private(self):
+        self.write("go.sh", "mkdir -p out/sub new/sub; echo 1 | tee out/sub/f new/sub/f > /dev/null; touch $1/ready; until [ -e $1/go ]; do sleep 0.1; done")
+        for command in ["run -- sh go.sh", "job run --wait -- sh go.sh", "map sh go.sh :::", "map --return '*/sub/f' sh go.sh :::"]:
+            printed, said = self.sh(f"""mkdir -m 700 out; gate=$(mktemp -d); allot {command} $gate >&2 &
+                soon "[ -e $gate/ready ]"; rmdir out; touch $gate/go; wait $!; stat -c %a out new new/sub | xargs; rm -r out new $gate""")
+            self.assertEqual((printed, re.findall(r"the directory (\S+) was deleted", said)), ("700 755 755\n", ["out"]), said)
+
     def test_an_absolute_path_in_a_pipe_gets_a_note_without_a_project(self):
         for command in ["run", "job run --wait"]:
             self.assertIn("because its path is absolute", self.sh(f'touch in; allot {command} -- sh -c "cat $PWD/in | wc -l"')[1])

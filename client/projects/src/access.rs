@@ -3,11 +3,12 @@
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use rustix::fs::{Gid, XattrFlags};
 
 use crate::files::as_path;
+use crate::notes::enumerate;
 use crate::result_mark;
 use crate::selection::Selection;
 
@@ -27,21 +28,8 @@ pub enum AccessNote {
         "the command mentions {0}, but owners, groups and ACLs do not come back; set them here afterwards"
     )]
     Program(&'static str),
-    #[error("a group or an ACL protects {}, but does not travel; if the command copies, moves or compresses such a file, protect the result again", list(.0))]
-    Protected(Vec<PathBuf>),
-}
-
-fn list(paths: &[PathBuf]) -> String {
-    let names = Vec::from_iter(
-        paths
-            .iter()
-            .take(NAMED_MAX)
-            .map(|it| it.display().to_string()),
-    );
-    match paths.len().saturating_sub(NAMED_MAX) {
-        0 => names.join(", "),
-        n => format!("{} and {n} more", names.join(", ")),
-    }
+    #[error("a group or an ACL protects {}, but does not travel; if the command copies, moves or compresses such a file, protect the result again", enumerate(.0, NAMED_MAX))]
+    Protected(Vec<String>),
 }
 
 /// Gives a draft the group, the ACL and the attributes that a write into `file` would have kept, as
@@ -99,7 +87,7 @@ impl AccessNote {
         let entries = selection.entries.iter().take(n_examined);
         let protected =
             entries.filter(|(path, it)| is_protected(&root.join(as_path(path)), it.stamp.mode));
-        let paths = Vec::from_iter(protected.map(|(path, _)| as_path(path).to_owned()));
+        let paths = Vec::from_iter(protected.map(|(path, _)| as_path(path).display().to_string()));
         match paths.is_empty() {
             true => selection.access_program.map(Self::Program),
             false => Some(Self::Protected(paths)),
@@ -109,6 +97,7 @@ impl AccessNote {
     /// The note for one file below `root` that is sent later, such as an input of a map.
     pub fn of_file(root: &Path, path: &Path) -> Option<Self> {
         let mode = root.join(path).metadata().ok()?.mode();
-        is_protected(&root.join(path), mode).then(|| Self::Protected(vec![path.to_owned()]))
+        is_protected(&root.join(path), mode)
+            .then(|| Self::Protected(vec![path.display().to_string()]))
     }
 }

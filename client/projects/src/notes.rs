@@ -43,6 +43,8 @@ pub enum ResultNote {
     MadeTwice(PathBuf),
     #[error("{} was deleted or renamed here after the command got it, and comes back with the command's changes", .0.display())]
     Restored(PathBuf),
+    #[error("the directory {} was deleted or renamed here after the command got it, and comes back with the command's files; only you can open it, until you run chmod", .0.display())]
+    RestoredDirectory(PathBuf),
     #[error("{} has changed since the submission, but the results are newer; if it is an input, touch it, or make will take them as up to date", .0.display())]
     Edited(PathBuf),
     #[error("{} has the files of several runs, because a command that did not see it has created it again; if each should have a directory of its own, pass its name to the command", .0.display())]
@@ -75,6 +77,14 @@ impl ResultNote {
             | Self::Journal(path, other) => Some((path, other)),
             _ => None,
         }
+    }
+}
+
+/// Lists the first `n_max` names, and counts the others.
+pub(crate) fn enumerate(names: &[String], n_max: usize) -> String {
+    match names.split_at_checked(n_max) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
     }
 }
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::files::{self, FileStamp, as_path};
 use crate::manifest::{Manifest, ManifestEntry};
+use crate::notes::enumerate;
 use crate::omission::{self, OmissionCause};
 use crate::origin::ProjectOrigin;
 use crate::result_mark;
@@ -193,13 +194,13 @@ impl ProjectPlace {
         if !in_tmp.is_empty() {
             self.remarks.push(format!(
                 "the command mentions {}, but its /tmp is not yours, so nothing there is sent or comes back",
-                enumerate(&in_tmp)
+                enumerate(&in_tmp, NAMED_MAX)
             ));
         }
         if !others.is_empty() {
             self.remarks.push(format!(
                 "the command mentions {}, which its agent does not have; to read or write that, move it into the project, or send a larger one with --project",
-                enumerate(&others)
+                enumerate(&others, NAMED_MAX)
             ));
         }
     }
@@ -235,8 +236,8 @@ impl ProjectPlace {
         if !listed.is_empty() {
             remarks.push(format!(
                 "the command listed {}, where files were left out; to send them, add {} to .allotignore",
-                enumerate(&listed),
-                enumerate(&lines)
+                enumerate(&listed, NAMED_MAX),
+                enumerate(&lines, NAMED_MAX)
             ));
         }
         let mut written = Vec::new();
@@ -259,7 +260,7 @@ impl ProjectPlace {
         if !written.is_empty() {
             remarks.push(format!(
                 "{} does not come back, because it is outside the project; write below the project, or send a larger one with --project",
-                enumerate(&written)
+                enumerate(&written, NAMED_MAX)
             ));
         }
         // An interrupted run may have had the same ones.
@@ -289,12 +290,5 @@ impl OutsideDirectory {
         let is_moved = |_: &[u8], it: FileStamp| it.modified_ns < it.changed_ns - MOVED_AGE_NS;
         !self.known.contains(name)
             && find_file(sandbox, &path, CACHE_ENTRIES_MAX, &|_| true, &is_moved).is_some()
-    }
-}
-
-fn enumerate(names: &[String]) -> String {
-    match names.split_at_checked(NAMED_MAX) {
-        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
-        _ => names.join(", "),
     }
 }

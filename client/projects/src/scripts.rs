@@ -103,8 +103,10 @@ impl Mentions {
             relative: relative(&texts, &selection.root, current),
             absolute: absolute(&texts, &selection.root),
             access_program: ACCESS_PROGRAMS.into_iter().find(|name| {
-                let words = |text| memchr::memmem::find(text, name.as_bytes());
-                texts.iter().any(|it| words(it).is_some())
+                let mut words = texts
+                    .iter()
+                    .flat_map(|it| it.split(|it| !it.is_ascii_alphanumeric()));
+                words.any(|it| it == name.as_bytes())
             }),
         }
     }

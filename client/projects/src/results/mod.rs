@@ -165,6 +165,15 @@ fn at(path: &[u8]) -> impl Fn(io::Error) -> DeliveryError {
     }
 }
 
+/// How many directories above an entry exist when it arrives. A new one has an entry of its own,
+/// except from earlier releases, which send no times.
+fn n_expected_directories(header: &ResultHeader) -> usize {
+    match header.modified_ns {
+        0 => 0,
+        _ => files::names(&header.path).count() - 1,
+    }
+}
+
 fn lock(path: &[u8]) -> MutexGuard<'static, ()> {
     let lock = &RENAMES[crc32fast::hash(path) as usize % RENAMES.len()];
     lock.lock().unwrap_or_else(PoisonError::into_inner)
@@ -257,7 +266,8 @@ impl ResultDelivery<'_> {
             return self.add_directory(header, guarded);
         }
         let (parent, name) = files::split(&header.path);
-        let (directory, directory_path) = self.enter(parent, guarded, 0o777)?;
+        let (directory, directory_path) =
+            self.enter((parent, n_expected_directories(header)), guarded, 0o777)?;
         let draft = self.draft.clone();
         let remove_draft = || rustix::fs::unlinkat(&directory, &*draft, AtFlags::empty());
         let has_journal = self.has_stale_journal(&directory, &header.path);
@@ -333,7 +343,7 @@ impl ResultDelivery<'_> {
             // The command has not seen the user's directory of this name, which keeps its mode.
             let is_new = self.open_existing(&header.path).is_err();
             let (directory, path) = self.enter(
-                &header.path,
+                (&header.path, n_expected_directories(header)),
                 guarded,
                 attributes::asked_mode(header) | 0o700,
             )?;
@@ -384,9 +394,12 @@ impl ResultDelivery<'_> {
 
     /// Opens or creates a directory, and returns it with its path. That differs if the user has a
     /// file or a link in its place, and at the depth `guarded`. A new one gets `mode`.
+    ///
+    /// The first `n_expected` directories are missing only if the user has deleted them. Their modes
+    /// are then unknown, so they come back private.
     fn enter(
         &mut self,
-        wanted: &[u8],
+        (wanted, n_expected): (&[u8], usize),
         guarded: Option<usize>,
         mode: u32,
     ) -> io::Result<(File, Vec<u8>)> {
@@ -403,13 +416,22 @@ impl ResultDelivery<'_> {
                     (name != wanted_name).then(|| attributes::followed(&directory, wanted_name));
                 let target = target.flatten().filter(|it| it.kind().is_dir());
                 let mode = mode & target.map_or(!0, |it| it.mode | 0o700);
+                let below = files::join(&path, &name);
+                let is_expected = depth < n_expected
+                    && files::ancestors(wanted)
+                        .chain([wanted])
+                        .any(|it| it == below);
+                let mode = if is_expected { 0o700 } else { mode };
                 let created = rustix::fs::mkdirat(&directory, &*name, files::permissions(mode));
+                if is_expected && created.is_ok() {
+                    self.report
+                        .note(ResultNote::RestoredDirectory(as_path(&below).to_owned()));
+                }
                 match created {
                     Ok(()) => drop(self.changed.insert(path.clone())),
                     Err(Errno::EXIST) => {}
                     Err(errno) => return Err(errno.into()),
                 }
-                let below = files::join(&path, &name);
                 match self.open(&directory, &name, &below) {
                     Err(error) if files::is_no_directory(&error) => {}
                     opened => {

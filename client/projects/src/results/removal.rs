@@ -147,7 +147,7 @@ impl ResultDelivery<'_> {
         versions: Range<usize>,
     ) -> io::Result<(File, Vec<u8>)> {
         let top = replaced::create(&self.directory.root, self.origin.submitted_ns)?;
-        let (kept, kept_path) = self.enter(&files::join(&top, directory_path), None, 0o777)?;
+        let (kept, kept_path) = self.enter((&files::join(&top, directory_path), 0), None, 0o777)?;
         let path = self.free_path(&kept, &kept_path, name, versions)?;
         self.changed.insert(kept_path);
         Ok((kept, path))

@@ -399,6 +399,32 @@ mod tests {
     }
 
     #[test]
+    fn a_stream_keeps_the_acl_of_the_file_that_it_replaces() {
+        const NAME: &str = "system.posix_acl_access";
+        // This is `setfacl -m u:77:-` on a file with the mode 644.
+        let entries = [(1, 6, !0), (2, 0, 77), (4, 4, !0), (16, 4, !0), (32, 4, !0)];
+        let entries = entries
+            .map(|(tag, bits, id): (u8, u8, u32)| [[tag, 0, bits, 0], id.to_le_bytes()].concat());
+        let (acl, directory) = (
+            [vec![2, 0, 0, 0], entries.concat()].concat(),
+            tempfile::tempdir().unwrap(),
+        );
+        let path = directory.path().join("out");
+        fs::write(&path, "before").unwrap();
+        rustix::fs::setxattr(&path, NAME, &acl, rustix::fs::XattrFlags::empty()).unwrap();
+        let mut output = OutputFiles::new("1.0.1-x", JobFileAccess::default());
+        output.start_file(&file(&path, None)).unwrap();
+        output.write(b"after").unwrap();
+        output.commit().unwrap();
+        let mut kept = [0; 64];
+        let len = rustix::fs::getxattr(&path, NAME, &mut kept[..]).unwrap();
+        assert_eq!(
+            (fs::read(&path).unwrap(), &kept[..len]),
+            (b"after".to_vec(), &acl[..])
+        );
+    }
+
+    #[test]
     fn files_are_renamed_together_or_not_at_all() {
         let directory = tempfile::tempdir().unwrap();
         let (a, b) = (directory.path().join("a"), directory.path().join("b"));

@@ -433,17 +433,27 @@ impl Workspace {
             };
             patterns.is_empty() || patterns.iter().any(matches)
         };
-        let mut files = Vec::new();
-        for change in changes {
+        let name_of = |change: &ResultHeader| {
             let path = as_path(&change.path);
-            let n_common = path
-                .iter()
-                .zip(&self.start)
+            let n_common = (path.iter().zip(&self.start))
                 .take_while(|(a, b)| a == b)
                 .count();
             let upwards = self.start.iter().skip(n_common).map(|_| OsStr::new(".."));
-            let name = PathBuf::from_iter(upwards.chain(path.iter().skip(n_common)));
-            if !name.as_os_str().is_empty() && is_wanted(&name) {
+            PathBuf::from_iter(upwards.chain(path.iter().skip(n_common)))
+        };
+        // A file needs its new directories, which the patterns may not name.
+        let wanted = changes
+            .iter()
+            .filter(|it| !patterns.is_empty() && is_wanted(&name_of(it)));
+        let above = BTreeSet::from_iter(
+            wanted.flat_map(|it| as_path(&it.path).ancestors().map(Path::to_owned)),
+        );
+        let mut files = Vec::new();
+        for change in changes {
+            let name = name_of(&change);
+            let is_needed =
+                change.mode & S_IFMT == S_IFDIR && above.contains(as_path(&change.path));
+            if !name.as_os_str().is_empty() && (is_needed || is_wanted(&name)) {
                 let file = JobFile {
                     path: name.into_os_string().into_vec(),
                     mode: change.mode,
