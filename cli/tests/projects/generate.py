@@ -71,6 +71,9 @@ class Comparison:
             for above in (above for above in (it, *it.parents) if above.is_relative_to(top) and above != top):
                 spellings |= {str(above), str(above.relative_to(top))}
             spellings |= {str(above) for above in it.parents if above.parent == top.parent and above != top}
+        # A script's pattern stands for its directory.
+        if Path(path).is_absolute() and Path(path).parent.name == "tables":
+            spellings.add(str(Path(path).parent))
         return bool(spellings & self.words) or self.case.top == self.case.home and "home" in self.words
 
     def is_left_out(self, path):
