@@ -6,8 +6,9 @@ use std::time::Duration;
 use allotment_allocator::{AllocatorSettings, Drf};
 use allotment_master::{MasterConfig, RunningMaster, start_with};
 use allotment_proto::allot::masters_client::MastersClient;
+use allotment_proto::allot::operator_client::OperatorClient;
 use allotment_proto::allot::secrets_client::SecretsClient;
-use allotment_proto::allot::{GetMasterStatusRequest, PutSecretRequest};
+use allotment_proto::allot::{GetClusterRequest, GetMasterStatusRequest, PutSecretRequest};
 use allotment_proto::master;
 
 use super::*;
@@ -62,6 +63,18 @@ impl MesosTestCluster {
         let master = RUNTIME.block_on(started).unwrap();
         self.address = master.url().replace("http://", "");
         self.master = Some(master);
+        // A master may reject a call that races with the start of its leadership. Real clients try
+        // again, but the scripted ones do not.
+        let mut operator = OperatorClient::new(socket::channel(&self.address));
+        for _ in 0..100 {
+            if RUNTIME
+                .block_on(operator.get_cluster(GetClusterRequest::default()))
+                .is_ok()
+            {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
     }
 
     /// The default agent, and a framework that has not read its offer yet.
