@@ -91,7 +91,7 @@ last_backup() { on two allot store get allotment/backups last --credentials /var
 
 the_timer_keeps_encrypted_backups() {
     local before
-    prints '' on two systemd-analyze verify --man=no allot-backup.service allot-backup.timer
+    prints '' on two systemd-analyze verify --man=no allot{,-volume}-backup.{service,timer}
     on two sh -c 'echo a long passphrase > /etc/allot/passphrase
         printf "%s\n" ALLOT_BACKUP_KEEP=1 "ALLOT_BACKUP_FLAGS=--passphrase-file=/etc/allot/passphrase" >> /etc/allot/env'
     on two systemctl enable --now allot-backup.timer

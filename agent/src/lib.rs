@@ -22,6 +22,7 @@ mod validation;
 #[path = "."]
 pub mod internal {
     pub mod core;
+    pub use allotment_containerizer::internal::{RescueError, rescue_volume, stored_volumes};
 }
 
 pub use allotment_containerizer::{ProvisionSettings, VolumePluginPaths};

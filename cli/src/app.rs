@@ -278,7 +278,7 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
         AppCommand::Import {
             file, name, change, ..
         } => {
-            let imported = import::read(Some((&api, change)), &file, name.as_deref()).await?;
+            let imported = import::read(Some((ctx, &api, change)), &file, name.as_deref()).await?;
             import::apply(ctx, &api, &file, imported, change).await?;
         }
         AppCommand::List { watch } => {
@@ -305,6 +305,9 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
             change
                 .apply(ctx, &api, request, Some(body), &summary)
                 .await?;
+            if change.wait.waits() && !change.dry_run {
+                crate::inventory::warn_of_unreachable_writers(ctx, &path(&app)).await;
+            }
         }
         AppCommand::Restart { app, change } => {
             let (request, kind) = match api.pod(&app).await? {

@@ -11,7 +11,7 @@ use allotment_backup::{
 use tokio::time::MissedTickBehavior;
 
 use crate::context::CliContext;
-use crate::exit::{CliError, usage};
+use crate::exit::{CliError, is_closed_pipe, usage};
 use crate::inventory::{ListedVolume, VolumeInventory};
 use crate::output::{self, CellTone, TableCell};
 use crate::{components, signals};
@@ -45,7 +45,7 @@ pub(crate) struct BackupArgs {
     extract: Option<PathBuf>,
 }
 
-fn interval(text: &str) -> Result<Duration, String> {
+pub(crate) fn interval(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_secs(1)..=Duration::from_secs(366 * 24 * 3600);
     let interval = Some(components::duration(text)?).filter(|it| allowed.contains(it));
     interval.ok_or_else(|| "use an interval between a second and a year, such as 1h".to_owned())
@@ -69,7 +69,7 @@ pub(crate) async fn run(ctx: &CliContext, args: BackupArgs) -> anyhow::Result<Ex
     let stopped = signals::shutdown_requested()?;
     match args.every {
         Some(period) => tokio::select! {
-            ended = repeat(ctx, options, passphrase_file, period) => ended?,
+            ended = take_repeatedly(ctx, options, passphrase_file, period) => ended?,
             () = stopped => {}
         },
         None => tokio::select! {
@@ -113,17 +113,36 @@ fn read_passphrase(file: Option<&Path>) -> anyhow::Result<Option<Passphrase>> {
     passphrase.map_err(BackupError::with_exit_code)
 }
 
-/// Takes backups until a usage error. After another failure, the next backup is still attempted.
-async fn repeat(
-    ctx: &CliContext,
-    mut options: BackupOptions,
-    passphrase_file: Option<&Path>,
+/// Runs `round` at an interval, until a usage error. After another failure, the next one is still
+/// attempted.
+pub(crate) async fn repeat(
     period: Duration,
+    mut round: impl AsyncFnMut() -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         ticks.tick().await;
+        match round().await {
+            Ok(()) => {}
+            Err(error)
+                if is_closed_pipe(&error)
+                    || matches!(error.downcast_ref(), Some(CliError::Usage(_))) =>
+            {
+                return Err(error);
+            }
+            Err(error) => output::print_error(&format!("{error:#}")),
+        }
+    }
+}
+
+async fn take_repeatedly(
+    ctx: &CliContext,
+    mut options: BackupOptions,
+    passphrase_file: Option<&Path>,
+    period: Duration,
+) -> anyhow::Result<()> {
+    let round = async || {
         // A pipe can be read only once, and a file may have been deleted on purpose.
         if passphrase_file.is_some_and(Path::is_file) {
             match read_passphrase(passphrase_file) {
@@ -131,14 +150,9 @@ async fn repeat(
                 Err(error) => output::note(&format!("the earlier passphrase stays: {error:#}")),
             }
         }
-        match take(ctx, &options).await {
-            Ok(report) => print(ctx, &report)?,
-            Err(error) if matches!(error.downcast_ref(), Some(CliError::Usage(_))) => {
-                return Err(error);
-            }
-            Err(error) => output::print_error(&format!("{error:#}")),
-        }
-    }
+        print(ctx, &take(ctx, &options).await?)
+    };
+    repeat(period, round).await
 }
 
 /// The volumes, whose data no backup contains. A failure to list them does not fail the backup.

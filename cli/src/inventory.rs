@@ -1,18 +1,21 @@
 //! Gathers the volumes of agents and frameworks, and selects among them.
 
+mod backups;
 pub(crate) mod node;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use allotment_framework_sdk::runtime::volumes::{PATH, VolumeClaims};
+use allotment_framework_sdk::runtime::volumes::{PATH, VolumeClaim, VolumeClaims};
 use allotment_operator::volume;
 pub(crate) use allotment_operator::volume::{ListedVolume, ListedVolumeKind, ListedVolumeState};
-use allotment_proto::allot::{AgentView, VolumeStatus};
+use allotment_proto::internal::allot::{AgentView, ListVolumesResponse};
 use anyhow::Context as _;
 use futures_util::{StreamExt as _, stream};
 use hyper::Method;
 use tokio::time::timeout;
 
+pub(crate) use self::backups::{backup_problem, needs_backup, warn_of_unreachable_writers};
 use self::node::AgentVolumeClient;
 use crate::context::CliContext;
 use crate::exit::CliError;
@@ -31,28 +34,78 @@ pub(crate) struct VolumeInventory {
     pub(crate) volumes: Vec<ListedVolume>,
     /// A warning for each agent that did not respond.
     pub(crate) warnings: Vec<String>,
+    pub(crate) destroyed: Vec<DestroyedVolume>,
+    /// In Unix time, by agent and path.
+    backups: BTreeMap<(String, String), u64>,
     agents: Vec<AgentView>,
 }
 
-async fn claims_of(framework: FrameworkEndpoint) -> Option<(FrameworkEndpoint, VolumeClaims)> {
+/// The files that an agent keeps of a destroyed volume.
+#[derive(Debug, Clone, serde::Serialize)]
+pub(crate) struct DestroyedVolume {
+    #[serde(flatten)]
+    pub(crate) volume: ListedVolume,
+    pub(crate) destroyed_at: u64,
+    pub(crate) expires_at: u64,
+}
+
+/// The claims of each framework, after its name and URL.
+type FrameworkClaims = Vec<(String, String, VolumeClaims)>;
+
+async fn claims(
+    ctx: &CliContext,
+    limit: Duration,
+    is_wanted: impl Fn(&VolumeClaim) -> bool,
+) -> anyhow::Result<FrameworkClaims> {
+    let connected = explanations::list(ctx)
+        .await?
+        .into_iter()
+        .filter(|it| it.is_connected);
+    let responses = stream::iter(connected).map(|it| claims_of(it, limit));
+    let responses: Vec<_> = responses.buffered(REQUESTS_AT_ONCE).collect().await;
+    let all = responses
+        .into_iter()
+        .flatten()
+        .map(|(framework, mut response)| {
+            response.claims.retain(&is_wanted);
+            (framework.name, framework.url, response)
+        });
+    Ok(all.collect())
+}
+
+async fn claims_of(
+    framework: FrameworkEndpoint,
+    limit: Duration,
+) -> Option<(FrameworkEndpoint, VolumeClaims)> {
     let url = format!("{}{PATH}", framework.url);
     let request = http::request(PeerComponent::Framework, Method::GET, &url, None);
-    let reply = timeout(FRAMEWORK_TIMEOUT, request).await.ok()?;
+    let reply = timeout(limit, request).await.ok()?;
     let claims = reply.and_then(|reply| reply.ok()?.json()).ok()?;
     Some((framework, claims))
 }
 
-async fn volumes_of(
-    agent: &AgentView,
+async fn listings(
+    agents: &[AgentView],
     measure: bool,
     limit: Duration,
-) -> anyhow::Result<Vec<VolumeStatus>> {
-    anyhow::ensure!(agent.state == "registered", "it is {}", agent.state);
-    let listed = async { AgentVolumeClient::connect(agent).await?.list(measure).await };
-    Ok(timeout(limit, listed)
-        .await
-        .context("it does not respond")??
-        .volumes)
+) -> Vec<anyhow::Result<ListVolumesResponse>> {
+    ask_agents(agents, limit, async |node| node.list(measure).await).await
+}
+
+/// Each agent's answer to the same call.
+pub(crate) async fn ask_agents<T>(
+    agents: &[AgentView],
+    limit: Duration,
+    call: impl AsyncFn(AgentVolumeClient) -> anyhow::Result<T>,
+) -> Vec<anyhow::Result<T>> {
+    let answers = stream::iter(agents).map(async |agent| {
+        anyhow::ensure!(agent.state == "registered", "it is {}", agent.state);
+        let answer = async { call(AgentVolumeClient::connect(agent).await?).await };
+        timeout(limit, answer)
+            .await
+            .context("it does not respond")?
+    });
+    answers.buffered(REQUESTS_AT_ONCE).collect().await
 }
 
 impl VolumeInventory {
@@ -74,57 +127,142 @@ impl VolumeInventory {
         let is_wanted = |agent: &str| only.is_none_or(|only| only == agent);
         let mut agents = allotment_operator::node::agents(ctx).await?;
         agents.retain(|agent| is_wanted(&agent.id));
-        let listings = stream::iter(&agents).map(|agent| volumes_of(agent, measure, limit));
-        let listings: Vec<_> = listings.buffered(REQUESTS_AT_ONCE).collect().await;
-        let connected = explanations::list(ctx)
-            .await?
+        let listings = listings(&agents, measure, limit).await;
+        let claims = claims(ctx, FRAMEWORK_TIMEOUT, |it| is_wanted(&it.agent)).await?;
+        Ok(Self::join(agents, listings, claims))
+    }
+
+    /// Asks only the agents that have these claims. Its orphans mean nothing.
+    async fn gather_claimed(
+        ctx: &CliContext,
+        limit: Duration,
+        is_wanted: impl Fn(&VolumeClaim) -> bool,
+    ) -> anyhow::Result<Self> {
+        let claims = timeout(2 * limit, claims(ctx, limit, is_wanted)).await??;
+        let claimed = BTreeSet::from_iter(
+            claims
+                .iter()
+                .flat_map(|it| &it.2.claims)
+                .map(|it| &it.agent),
+        );
+        let mut agents = Vec::new();
+        if !claimed.is_empty() {
+            agents = allotment_operator::node::agents(ctx).await?;
+            agents.retain(|it| claimed.contains(&it.id));
+        }
+        let listings = listings(&agents, false, limit).await;
+        Ok(Self::join(agents, listings, claims))
+    }
+
+    fn join(
+        agents: Vec<AgentView>,
+        listings: Vec<anyhow::Result<ListVolumesResponse>>,
+        claims: FrameworkClaims,
+    ) -> Self {
+        let (mut backups, mut destroyed) = (BTreeMap::new(), Vec::new());
+        for (agent, listing) in agents
+            .iter()
+            .zip(&listings)
+            .filter_map(|(agent, it)| Some((agent, it.as_ref().ok()?)))
+        {
+            backups.extend(
+                listing
+                    .backups
+                    .iter()
+                    .map(|it| ((agent.id.clone(), it.path.clone()), it.finished_at)),
+            );
+            for kept in &listing.destroyed {
+                let listed = vec![anyhow::Ok(vec![kept.status.clone()])];
+                let (volumes, _) = volume::join(std::slice::from_ref(agent), listed, []);
+                let (destroyed_at, expires_at) = (kept.destroyed_at, kept.expires_at);
+                destroyed.extend(volumes.into_iter().map(|mut volume| {
+                    if !volume.id.contains('/') {
+                        volume.kind = ListedVolumeKind::Persistent;
+                    }
+                    DestroyedVolume {
+                        volume,
+                        destroyed_at,
+                        expires_at,
+                    }
+                }));
+            }
+        }
+        let listings = listings
             .into_iter()
-            .filter(|it| it.is_connected);
-        let responses: Vec<_> = stream::iter(connected)
-            .map(claims_of)
-            .buffered(REQUESTS_AT_ONCE)
-            .collect()
-            .await;
-        let responses = responses
-            .into_iter()
-            .flatten()
-            .map(|(framework, mut response)| {
-                response.claims.retain(|it| is_wanted(&it.agent));
-                (framework.name, framework.url, response)
-            });
-        let (volumes, warnings) = volume::join(&agents, listings, responses);
-        Ok(Self {
+            .map(|it| Ok::<_, anyhow::Error>(it?.volumes));
+        let (volumes, warnings) = volume::join(&agents, listings.collect(), claims);
+        Self {
             volumes,
             warnings,
+            destroyed,
+            backups,
             agents,
-        })
+        }
+    }
+
+    /// In Unix time.
+    pub(crate) fn last_backup(&self, volume: &ListedVolume) -> Option<u64> {
+        self.backups
+            .get(&(volume.agent_id.clone(), volume.path.clone()?))
+            .copied()
+    }
+
+    pub(crate) fn find_destroyed(&self, selector: &VolumeSelector) -> Option<&ListedVolume> {
+        let mut all = self.destroyed.iter().map(|it| &it.volume);
+        all.find(|it| it.id == selector.volume && selector.allows_node_of(it))
+    }
+
+    pub(crate) fn select_with_destroyed(
+        &self,
+        selector: &VolumeSelector,
+    ) -> Result<&ListedVolume, CliError> {
+        self.find_destroyed(selector)
+            .map_or_else(|| self.select(selector), Ok)
+    }
+
+    /// All volumes that a selector names, which are at least one.
+    pub(crate) fn select_all(
+        &self,
+        selector: &VolumeSelector,
+    ) -> Result<Vec<&ListedVolume>, CliError> {
+        let requested = selector.volume.as_str();
+        let on_node = self.volumes.iter().filter(|it| selector.allows_node_of(it));
+        let is_owner =
+            |owner: &str| owner == requested || owner.strip_prefix('/') == Some(requested);
+        let is_named = |it: &&ListedVolume| {
+            it.id == requested || it.owner.iter().flat_map(|it| it.split(", ")).any(is_owner)
+        };
+        let mut found: Vec<&ListedVolume> = on_node.clone().filter(is_named).collect();
+        if found.is_empty() {
+            let has_name =
+                |it: &&ListedVolume| it.id.split_once('/').is_some_and(|it| it.1 == requested);
+            found.extend(on_node.clone().filter(has_name));
+        }
+        // Match substrings only for long names: a short one, such as `db`, may occur in a random
+        // ID. A part of a named volume's name may be the name of another one.
+        if found.is_empty() && requested.len() >= 8 {
+            found.extend(
+                on_node
+                    .filter(|it| it.kind != ListedVolumeKind::Named && it.id.contains(requested)),
+            );
+        }
+        if found.is_empty() {
+            let silent = self.warnings.first().map(|it| format!("; {it}"));
+            return Err(CliError::NotFound(format!(
+                "volume {requested:?} not found; see `allot volume list`{}",
+                silent.unwrap_or_default()
+            )));
+        }
+        Ok(found)
     }
 
     pub(crate) fn select(&self, selector: &VolumeSelector) -> Result<&ListedVolume, CliError> {
-        let (requested, node) = (&selector.volume, selector.node.as_ref());
-        let on_node = self
-            .volumes
-            .iter()
-            .filter(|it| node.is_none_or(|node| [&it.node, &it.agent_id].contains(&node)));
-        let is_owner =
-            |owner: &String| owner == requested || owner.strip_prefix('/') == Some(requested);
-        let is_named =
-            |it: &&ListedVolume| it.id == *requested || it.owner.as_ref().is_some_and(is_owner);
-        let mut found: Vec<&ListedVolume> = on_node.clone().filter(is_named).collect();
-        // Match substrings only for long names: a short one, such as `db`, may occur in a random
-        // ID.
-        if found.is_empty() && requested.len() >= 8 {
-            found.extend(on_node.filter(|it| it.id.contains(requested)));
-        }
+        let (requested, found) = (&selector.volume, self.select_all(selector)?);
         match found[..] {
-            [] => Err(CliError::NotFound(format!(
-                "volume {requested:?} not found; see `allot volume list`"
-            ))),
             [one] if one.claims.len() > 1 => Err(CliError::Usage(format!(
                 "the frameworks at {} and {} both claim the volume {}; remove the wrong one",
                 one.claims[0].0, one.claims[1].0, one.id
             ))),
-            [one] => Ok(one),
             [a, b, ..] => Err(CliError::Usage(format!(
                 "{requested:?} matches {} volumes, such as {} on {} and {} on {}; use the id, or add --node",
                 found.len(),
@@ -133,6 +271,7 @@ impl VolumeInventory {
                 b.id,
                 b.node
             ))),
+            _ => Ok(found[0]),
         }
     }
 
@@ -155,7 +294,11 @@ impl VolumeInventory {
     /// The volume with the same id and role on another agent.
     pub(crate) fn copy_on(&self, agent: &AgentView, of: &ListedVolume) -> Option<&ListedVolume> {
         let mut stored = self.volumes.iter().filter(|it| it.data.is_some());
-        stored.find(|it| it.agent_id == agent.id && it.id == of.id && it.role == of.role)
+        stored.find(|it| {
+            it.agent_id == agent.id
+                && it.id == of.id
+                && (it.role == of.role || it.kind == ListedVolumeKind::Named)
+        })
     }
 
     /// Connects to a node, given by id or host name.
@@ -169,11 +312,19 @@ impl VolumeInventory {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct VolumeSelector {
-    /// Volume id, eight or more of its characters, or its owner, such as /db or default/data-db-0
+    /// Volume id or name, eight or more characters of a persistent one's id, or its owner, such as /db or default/data-db-0
     pub(crate) volume: String,
     /// Look for the volume only on this node (id or host name) [default: all nodes]
     #[arg(long)]
     pub(crate) node: Option<String>,
+}
+
+impl VolumeSelector {
+    fn allows_node_of(&self, volume: &ListedVolume) -> bool {
+        self.node
+            .as_ref()
+            .is_none_or(|node| [&volume.node, &volume.agent_id].contains(&node))
+    }
 }
 
 /// The maximum number of volumes that a warning names.

@@ -27,7 +27,10 @@ const COLUMNS: [&str; 7] = [
 
 /// Runs the command.
 pub(crate) async fn run(ctx: &CliContext) -> anyhow::Result<ExitCode> {
-    let status = status::cluster(ctx).await?;
+    let (status, of_volumes) =
+        tokio::join!(status::cluster(ctx), crate::inventory::backup_problem(ctx));
+    let mut status = status?;
+    status.problems.extend(of_volumes);
     match ctx.output {
         OutputFormat::Table => print(&status)?,
         format => output::one(format, &status, &[])?,

@@ -1,17 +1,26 @@
 //! `allot volume`: the data on the agents' disks.
 //!
 //! - [`crate::inventory`]: the agents' volumes, joined with the frameworks' claims.
-//! - `archive`: export and import. `relocate`: move and remove.
+//! - `export`, with `series` for directories and `offline` for an agent that does not run.
+//! - `archive`: import and restore. `relocate`: move and remove.
 
 mod archive;
+mod export;
+mod offline;
 mod relocate;
+mod series;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use crate::context::CliContext;
-use crate::inventory::{ListedVolume, ListedVolumeState, VolumeInventory, VolumeSelector};
+use crate::inventory::{
+    DestroyedVolume, ListedVolume, ListedVolumeState, VolumeInventory, VolumeSelector,
+};
 use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow, WatchArgs};
+
+const KEPT_NOTE: &str = "`allot volume list --destroyed` shows how long you can restore the earlier files; a MOUNT disk keeps none";
 
 /// Arguments of `allot volume`.
 #[derive(Debug, clap::Args)]
@@ -29,9 +38,15 @@ enum VolumeCommand {
         /// List only the volumes of this node [default: all nodes]
         #[arg(long)]
         node: Option<String>,
-        /// List only the volumes that their framework no longer needs
+        /// List only the volumes that no app or other owner needs
         #[arg(long)]
         orphans: bool,
+        /// List the destroyed volumes that can still be restored
+        #[arg(long, conflicts_with = "orphans")]
+        destroyed: bool,
+        /// List those in an agent's work directory on this machine, without a cluster [default: ask the agents]
+        #[arg(long, value_name = "DIR", conflicts_with_all = ["node", "orphans", "destroyed"])]
+        work_dir: Option<PathBuf>,
         #[command(flatten)]
         watch: WatchArgs,
     },
@@ -39,15 +54,12 @@ enum VolumeCommand {
     ///
     /// Example: `allot volume show /db`
     Show(VolumeSelector),
-    /// Save the files of an unused volume as a tar archive
+    /// Save the files of a volume as a tar archive, also while it is in use
+    ///
+    /// The tasks of a volume are frozen while the files that they are writing are copied.
     ///
     /// Example: `allot volume export /db db.tar`
-    Export {
-        #[command(flatten)]
-        selector: VolumeSelector,
-        /// The file to write, or - for standard output
-        file: PathBuf,
-    },
+    Export(Box<export::VolumeExportArgs>),
     /// Fill an unused volume from a tar or tar.gz archive
     ///
     /// Example: `allot volume import /db db.tar --replace`
@@ -56,12 +68,28 @@ enum VolumeCommand {
         selector: VolumeSelector,
         /// The file to read, or - for standard input
         file: PathBuf,
-        /// Delete the files that the volume has now
+        /// Destroy the files that the volume has now
         #[arg(long)]
         replace: bool,
         /// Create a missing volume on this node [default: none]
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
+    },
+    /// Bring back the files of a destroyed volume
+    ///
+    /// Example: `allot volume restore 0/shop_data@1799500000`
+    Restore {
+        /// An id from `allot volume list --destroyed`
+        volume: String,
+        /// Look for it only on this node (id or host name) [default: all nodes]
+        #[arg(long)]
+        node: Option<String>,
+        /// The unused volume that gets the files, or its owner [default: a named volume's old name]
+        #[arg(long, value_name = "VOLUME")]
+        into: Option<String>,
+        /// Destroy the files that this volume has now
+        #[arg(long)]
+        replace: bool,
     },
     /// Move an unused volume, and the others of its instance, to another node
     ///
@@ -75,13 +103,14 @@ enum VolumeCommand {
     },
     /// Destroy an unused volume, or abandon a missing one
     ///
-    /// Its owner gets a new, empty volume. The other volumes of its instance are destroyed too.
+    /// Its owner gets a new, empty volume. The other persistent volumes of its instance are destroyed too.
+    /// The agent keeps the files for a while. With the id of a destroyed volume, this deletes them for good.
     ///
     /// Example: `allot volume rm /db --force`
     Rm {
         #[command(flatten)]
         selector: VolumeSelector,
-        /// Also destroy a persistent volume that is not an orphan
+        /// Also destroy a volume that its owner still needs
         #[arg(long)]
         force: bool,
     },
@@ -91,29 +120,58 @@ enum VolumeCommand {
 pub(crate) async fn run(ctx: &CliContext, args: VolumeArgs) -> anyhow::Result<ExitCode> {
     match args.command {
         VolumeCommand::List {
+            work_dir: Some(work_dir),
+            watch,
+            ..
+        } => {
+            output::listing(ctx.output, watch, async || offline::list(&work_dir)).await?;
+        }
+        VolumeCommand::List {
             node,
             orphans,
+            destroyed,
             watch,
+            ..
         } => {
             let node = match node {
                 Some(name) => Some(allotment_operator::node::find(ctx, &name).await?.id),
                 None => None,
             };
-            let list = async || {
-                let mut all = VolumeInventory::gather(ctx, node.as_deref(), true).await?;
+            let gather = async || {
+                let all = VolumeInventory::gather(ctx, node.as_deref(), true).await?;
                 all.warnings.iter().for_each(|gap| output::note(gap));
-                all.volumes.retain(|it| !orphans || it.is_orphan);
-                Ok(all.volumes)
+                anyhow::Ok(all)
             };
-            output::listing(ctx.output, watch, list).await?;
+            let list = async || {
+                let all = gather().await?;
+                let shown = all.volumes.iter().filter(|it| !orphans || it.is_orphan);
+                Ok(shown.map(|it| VolumeRow::of(&all, it)).collect())
+            };
+            match destroyed {
+                true => {
+                    output::listing(ctx.output, watch, async || Ok(gather().await?.destroyed))
+                        .await?
+                }
+                false => output::listing(ctx.output, watch, list).await?,
+            }
         }
-        VolumeCommand::Show(selector) => show(
-            ctx,
-            VolumeInventory::gather(ctx, None, true)
-                .await?
-                .select(&selector)?,
-        )?,
-        VolumeCommand::Export { selector, file } => archive::export(ctx, &selector, &file).await?,
+        VolumeCommand::Show(selector) => {
+            let all = VolumeInventory::gather(ctx, None, true).await?;
+            show(
+                ctx,
+                &VolumeRow::of(&all, all.select_with_destroyed(&selector)?),
+            )?;
+        }
+        VolumeCommand::Export(args) => export::run(ctx, &args).await?,
+        VolumeCommand::Restore {
+            volume,
+            node,
+            into,
+            replace,
+        } => {
+            archive::restore_destroyed(ctx, &VolumeSelector { volume, node }, into, replace)
+                .await?;
+        }
         VolumeCommand::Import {
             selector,
             file,
@@ -142,17 +200,41 @@ fn size(mib: Option<f64>) -> TableCell {
     mib.map_or_else(|| "-".to_owned(), output::mib).into()
 }
 
-impl TableRow for ListedVolume {
-    const COLUMNS: &'static [&'static str] =
-        &["VOLUME", "KIND", "OWNER", "STATE", ">SIZE", ">USED", "NODE"];
+#[derive(Debug, serde::Serialize)]
+struct VolumeRow {
+    #[serde(flatten)]
+    volume: ListedVolume,
+    /// In Unix time.
+    backed_up_at: Option<u64>,
+}
+
+impl VolumeRow {
+    fn of(all: &VolumeInventory, volume: &ListedVolume) -> Self {
+        let (backed_up_at, volume) = (all.last_backup(volume), volume.clone());
+        Self {
+            volume,
+            backed_up_at,
+        }
+    }
+}
+
+fn ago(unix_seconds: u64) -> String {
+    format!("{} ago", output::age(unix_seconds as f64))
+}
+
+impl TableRow for VolumeRow {
+    const COLUMNS: &'static [&'static str] = &[
+        "VOLUME", "KIND", "OWNER", "STATE", ">SIZE", ">USED", "NODE", "BACKUP",
+    ];
 
     fn cells(&self) -> Vec<TableCell> {
-        let owner = match &self.owner {
+        let volume = &self.volume;
+        let owner = match &volume.owner {
+            _ if volume.is_orphan => TableCell::new("orphan", CellTone::Busy),
             Some(owner) => owner.as_str().into(),
-            None if self.is_orphan => TableCell::new("orphan", CellTone::Busy),
             None => "-".into(),
         };
-        let tone = match self.state {
+        let tone = match volume.state {
             ListedVolumeState::InUse => CellTone::Good,
             ListedVolumeState::Unused => CellTone::Dim,
             ListedVolumeState::Leaving | ListedVolumeState::Incomplete => CellTone::Busy,
@@ -160,20 +242,41 @@ impl TableRow for ListedVolume {
         };
         let word = |value: serde_json::Value| value.as_str().unwrap_or_default().to_owned();
         vec![
-            self.id.as_str().into(),
-            word(serde_json::json!(self.kind)).into(),
+            volume.id.as_str().into(),
+            word(serde_json::json!(volume.kind)).into(),
             owner,
-            TableCell::new(word(serde_json::json!(self.state)), tone),
-            size(self.size_mib),
-            size(self.used_mib),
-            self.node.as_str().into(),
+            TableCell::new(word(serde_json::json!(volume.state)), tone),
+            size(volume.size_mib),
+            size(volume.used_mib),
+            volume.node.as_str().into(),
+            self.backed_up_at.map_or_else(|| "-".to_owned(), ago).into(),
         ]
     }
 }
 
-fn show(ctx: &CliContext, volume: &ListedVolume) -> anyhow::Result<()> {
-    let names = ["id", "kind", "owner", "state", "size", "used", "node"];
-    let mut fields: Vec<(&str, TableCell)> = names.into_iter().zip(volume.cells()).collect();
+impl TableRow for DestroyedVolume {
+    const COLUMNS: &'static [&'static str] = &["VOLUME", ">USED", "NODE", "DESTROYED", "KEPT FOR"];
+
+    fn cells(&self) -> Vec<TableCell> {
+        let now = jiff::Timestamp::now().as_second().unsigned_abs();
+        vec![
+            self.volume.id.as_str().into(),
+            size(self.volume.used_mib),
+            self.volume.node.as_str().into(),
+            ago(self.destroyed_at).into(),
+            output::duration(Duration::from_secs(self.expires_at.saturating_sub(now))).into(),
+        ]
+    }
+}
+
+fn show(ctx: &CliContext, row: &VolumeRow) -> anyhow::Result<()> {
+    let (names, volume) = (
+        [
+            "id", "kind", "owner", "state", "size", "used", "node", "backup",
+        ],
+        &row.volume,
+    );
+    let mut fields: Vec<(&str, TableCell)> = names.into_iter().zip(row.cells()).collect();
     let tasks = Some(volume.tasks.join(", ")).filter(|it| !it.is_empty());
     for (name, value) in [
         ("framework", &volume.framework),
@@ -183,5 +286,5 @@ fn show(ctx: &CliContext, volume: &ListedVolume) -> anyhow::Result<()> {
     ] {
         fields.push((name, value.as_deref().unwrap_or("-").into()));
     }
-    output::one(ctx.output, volume, &fields)
+    output::one(ctx.output, row, &fields)
 }

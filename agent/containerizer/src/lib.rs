@@ -53,6 +53,13 @@ mod usage;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::fetcher::{has_unpacked_results, stream_results};
+    pub use crate::supervisor::destroyed_volumes::DestroyedVolume;
+    pub use crate::supervisor::user::host_uid;
+    pub use crate::supervisor::volume_backups::{last_backup, record_backup, share_volume};
+    pub use crate::supervisor::volume_rescue::{RescueError, rescue_volume, stored_volumes};
+    pub use crate::supervisor::volume_snapshot::{
+        SnapshotError, VolumeSnapshot, is_on_read_only_disk,
+    };
 }
 
 pub use cpu_time::sample_cpu;

@@ -33,8 +33,8 @@ pub(crate) enum VolumeKey {
 #[derive(Debug)]
 pub(crate) struct VolumeHolders {
     pub(crate) disks: Resources,
-    /// The ids of tasks and custom executors.
-    pub(crate) by_volume: BTreeMap<VolumeKey, BTreeSet<String>>,
+    /// The ids of tasks and custom executors, each with the pid of its init once that runs.
+    pub(crate) by_volume: BTreeMap<VolumeKey, BTreeSet<(String, Option<i32>)>>,
 }
 
 fn writer_label(task: &mesos::TaskInfo) -> Option<&str> {
@@ -118,8 +118,11 @@ impl AgentCore {
     }
 
     pub(crate) fn volume_holders(&self) -> VolumeHolders {
-        let mut by_volume: BTreeMap<VolumeKey, BTreeSet<String>> = BTreeMap::new();
-        let mut hold = |key, id: &str| by_volume.entry(key).or_default().insert(id.to_owned());
+        let mut by_volume: BTreeMap<VolumeKey, BTreeSet<_>> = BTreeMap::new();
+        let mut hold = |key, id: &str, init: Option<i32>| {
+            let holder = (id.to_owned(), init.filter(|pid| *pid > 0));
+            by_volume.entry(key).or_default().insert(holder)
+        };
         // Named and external volumes are not resources, so only a container's plan shows them.
         for ((framework, id), task) in self.live_tasks() {
             let framework_state = self.frameworks.get(framework);
@@ -144,14 +147,10 @@ impl AgentCore {
                 .into_iter()
                 .chain(named_and_external_volume_keys(planned))
             {
-                hold(key, id.as_str());
+                hold(key, id.as_str(), task.pid());
             }
         }
-        for executor in self
-            .executors
-            .values()
-            .filter(|executor| executor.kind.is_custom())
-        {
+        for (executor, custom) in self.custom_executors() {
             let planned = self
                 .frameworks
                 .get(&executor.framework)
@@ -174,7 +173,7 @@ impl AgentCore {
             for key in persistent_volume_keys(&executor.resources)
                 .chain(named_and_external_volume_keys(planned))
             {
-                hold(key, executor.id.as_str());
+                hold(key, executor.id.as_str(), custom.init);
             }
         }
         VolumeHolders {

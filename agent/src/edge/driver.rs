@@ -70,6 +70,8 @@ pub(super) struct AgentEventLoop {
     /// Requests that wait for nested containers.
     pub(super) watchers: Vec<NestedWaiter>,
     pub(super) sync_barrier: SyncBarrier,
+    /// Whether the checkpoint lacks records, because its disk has turned read-only.
+    pub(super) is_checkpoint_behind: bool,
     /// The source of commands for nested containers.
     pub(super) nested: NestedService,
     /// The connections of custom executors.
@@ -203,8 +205,48 @@ impl AgentEventLoop {
         if records.is_empty() {
             return Ok(());
         }
+        let written = match self.is_checkpoint_behind {
+            true => self.rewrite_checkpoint().await,
+            false => self.append(&records).await,
+        };
+        self.tolerate_read_only_disk(written)
+    }
+
+    /// An agent on a read-only disk must still kill tasks and export volumes. If it restarts before it
+    /// has caught up, it recovers as from a reverted disk.
+    fn tolerate_read_only_disk(
+        &mut self,
+        written: Result<(), EventLoopError>,
+    ) -> Result<(), EventLoopError> {
+        match written {
+            Err(EventLoopError::WriteCheckpoint { error, .. })
+                if error.kind() == ErrorKind::ReadOnlyFilesystem =>
+            {
+                if !std::mem::replace(&mut self.is_checkpoint_behind, true) {
+                    tracing::error!(
+                        work_dir = %self.work_dir.display(),
+                        "the disk is read-only, so the agent goes on without its checkpoint; save its volumes with `allot volume export`"
+                    );
+                }
+                Ok(())
+            }
+            other => other,
+        }
+    }
+
+    async fn rewrite_checkpoint(&mut self) -> Result<(), EventLoopError> {
+        let records = self.core.snapshot();
+        self.log
+            .compact(&records)
+            .map_err(|error| self.cannot_write(error))?;
         self.persist_agent_id(&records).await?;
-        while let Err(error) = self.log.append(&records) {
+        self.is_checkpoint_behind = false;
+        Ok(())
+    }
+
+    async fn append(&mut self, records: &[Record]) -> Result<(), EventLoopError> {
+        self.persist_agent_id(records).await?;
+        while let Err(error) = self.log.append(records) {
             if !matches!(
                 error.kind(),
                 ErrorKind::StorageFull | ErrorKind::QuotaExceeded
@@ -378,7 +420,8 @@ impl AgentEventLoop {
     /// Performs the effects that waited for the completed sync, and starts the next sync. Returns
     /// true when the core has stopped.
     async fn on_synced(&mut self, synced: std::io::Result<()>) -> Result<bool, EventLoopError> {
-        synced.map_err(|error| self.cannot_write(error))?;
+        let synced = synced.map_err(|error| self.cannot_write(error));
+        self.tolerate_read_only_disk(synced)?;
         let mut stopped = false;
         for effect in self.sync_barrier.release() {
             stopped |= self.perform(effect).await;

@@ -40,6 +40,7 @@ fn required_permission(route: &str) -> RequiredPermission {
         }
         "/containers" | "/monitor/statistics" => RequiredPermission::Somewhere(Right::View),
         "/allot.v1.Volumes/List" => RequiredPermission::Somewhere(Right::View),
+        "/allot.v1.Volumes/Find" => RequiredPermission::Somewhere(Right::Run),
         // These handlers read and write the files of every user.
         _ if route.starts_with("/allot.v1.Volumes/") => {
             RequiredPermission::Everywhere(Right::Administer)

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use allotment_client::host;
 use allotment_containerizer::clock;
+use allotment_containerizer::internal::DestroyedVolume;
 use allotment_proto::MESSAGE_LEN_MAX;
 use allotment_proto::allot::HostReport;
 use allotment_proto::allot::containers_server::ContainersServer;
@@ -12,7 +13,7 @@ use allotment_proto::allot::executor_server::ExecutorServer;
 use allotment_proto::allot::images_server::ImagesServer;
 use allotment_proto::allot::sandbox_server::SandboxServer;
 use allotment_proto::allot::tasks_server::TasksServer;
-use allotment_proto::allot::volumes_server::VolumesServer;
+use allotment_proto::internal::allot::volumes_server::VolumesServer;
 use allotment_security::Credentials;
 use allotment_types::{ResourceName, Resources, Timestamp};
 use axum::Router;
@@ -54,7 +55,7 @@ pub(super) fn router(
     files: SandboxService,
     exec: ExecService,
     executors: ExecutorService,
-    images: ImageService,
+    (images, volumes): (ImageService, VolumeService),
     process: AgentProcessInfo,
     instance: &str,
     credentials: Credentials,
@@ -70,10 +71,6 @@ pub(super) fn router(
     let usage = super::usage::router(files.queries.clone());
     let (queries, sessions) = (files.queries.clone(), MesosSessions::new(exec.clone()));
     let operator = AgentOperatorApi::new(process, queries.clone(), sessions, images.images.clone());
-    let volumes = VolumeService {
-        work_dir: files.work_dir.clone(),
-        queries: queries.clone(),
-    };
     let steps = super::step_containers::router(queries.clone(), exec.nested.clone());
     let service = SandboxServer::new(files).max_decoding_message_size(MESSAGE_LEN_MAX);
     let tasks = TasksServer::new(exec.clone());
@@ -151,9 +148,20 @@ async fn metrics(State(state): State<AgentHttpState>) -> Response {
         "GPUs that get no tasks, because of an operator, a check or repeated failures",
         ConstGauge::new(i64::try_from(n_deactivated).unwrap_or(i64::MAX)),
     );
-    let report =
-        tokio::task::spawn_blocking(move || host::report(&state.work_dir, &state.credentials));
-    register_host(&mut registry, &report.await.unwrap_or_default());
+    let on_disk = tokio::task::spawn_blocking(move || {
+        let n_destroyed = DestroyedVolume::list(&state.work_dir).len();
+        (
+            host::report(&state.work_dir, &state.credentials),
+            n_destroyed,
+        )
+    });
+    let (report, n_destroyed) = on_disk.await.unwrap_or_default();
+    register_host(&mut registry, &report);
+    registry.register(
+        "slave_volumes_destroyed",
+        "Destroyed volumes whose files are still kept",
+        ConstGauge::new(i64::try_from(n_destroyed).unwrap_or(i64::MAX)),
+    );
     let mut text = String::new();
     if encode(&mut text, &registry).is_err() {
         return StatusCode::INTERNAL_SERVER_ERROR.into_response();

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_client::guard::Guard;
+use allotment_containerizer::internal::{DestroyedVolume, VolumeSnapshot};
 use allotment_containerizer::supervisor::handle::{Containerizer, ContainerizerSettings};
 use allotment_containerizer::supervisor::provision::Provisioner;
 use allotment_containerizer::{Fetcher, OutcomeCounters, clock};
@@ -135,6 +136,9 @@ pub(super) async fn start_agent(
             log_counters.clone(),
         )
     });
+    for snapshot in VolumeSnapshot::recover(&startup.work_dir) {
+        tokio::task::spawn_blocking(move || allotment_images::remove::remove_all(&snapshot));
+    }
     let process = mesos::AgentProcessInfo {
         work_dir: startup.work_dir.clone(),
         flags,
@@ -179,6 +183,7 @@ pub(super) async fn start_agent(
         waiting: BTreeMap::new(),
         watchers: Vec::new(),
         sync_barrier: sync_barrier::SyncBarrier::default(),
+        is_checkpoint_behind: false,
         nested: server.nested,
         executors: server.executors,
     };
@@ -399,11 +404,13 @@ impl AgentStartup {
             images: provisioner.images().clone(),
         };
         let instance = uuid::Uuid::new_v4().to_string();
+        let volumes =
+            super::volumes::VolumeService::new(&files.work_dir, config, files.queries.clone());
         let mut routes = http::router(
             files,
             exec,
             executors.clone(),
-            images,
+            (images, volumes),
             process,
             &instance,
             config.credentials.clone(),
@@ -455,7 +462,7 @@ impl AgentStartup {
         } = self;
         let disk_watch = tokio::spawn(watch_disk(
             work_dir.clone(),
-            config.disk_watch_interval,
+            (config.disk_watch_interval, config.gc_delay),
             inputs.clone(),
         ));
         tokio::spawn(sampler::run(queries.clone(), inputs.clone()));
@@ -593,12 +600,19 @@ fn log_recovery(recovered: &checkpoint::RecoveredCheckpoint, work_dir: &Path) {
     }
 }
 
-/// Reports disk usage to the core periodically.
-async fn watch_disk(work_dir: PathBuf, interval: Duration, inputs: mpsc::Sender<AgentInput>) {
+/// Reports disk usage to the core periodically, after it has deleted expired volumes.
+async fn watch_disk(
+    work_dir: PathBuf,
+    (interval, gc_delay): (Duration, Duration),
+    inputs: mpsc::Sender<AgentInput>,
+) {
     loop {
         let directory = work_dir.clone();
-        let used =
-            tokio::task::spawn_blocking(move || detect::disk_used_permille(&directory)).await;
+        let used = tokio::task::spawn_blocking(move || {
+            DestroyedVolume::collect(&directory, gc_delay, detect::disk_used_permille);
+            detect::disk_used_permille(&directory)
+        })
+        .await;
         if let Ok(Some(used_permille)) = used
             && inputs
                 .send(AgentInput::DiskUsage { used_permille })

@@ -11,7 +11,8 @@ use tokio::sync::{mpsc, watch};
 use crate::internal::core::AgentInput;
 
 /// Monitoring requests, which never stop, are not among these.
-const PATHS: [&str; 6] = [
+const PATHS: [&str; 7] = [
+    "/allot.v1.Volumes/Snapshot",
     "/allot.v1.Volumes/Export",
     "/allot.v1.Volumes/Import",
     "/allot.v1.Sandbox/",

@@ -1,38 +1,52 @@
 //! The Volumes service, behind `allot volume`.
 
-use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::path::{Path, PathBuf};
+mod chunks;
+mod listing;
+mod snapshots;
 
+use std::io::BufReader;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use allotment_containerizer::internal::{DestroyedVolume, record_backup};
 use allotment_containerizer::supervisor::named_volumes;
 use allotment_containerizer::supervisor::sandbox::destroy_volume;
 use allotment_containerizer::supervisor::volume_adoption::adopter;
-use allotment_containerizer::supervisor::volume_seal::{self, LockedVolume, SealError};
-use allotment_containerizer::supervisor::volume_transfer::{ImportError, used_bytes};
-use allotment_proto::allot::volumes_server::Volumes;
-use allotment_proto::allot::{
-    ImportVolumeRequest, ListVolumesRequest, ListVolumesResponse, SealVolumeRequest, VolumeChanged,
-    VolumeChunk, VolumeRef, VolumeSeal, VolumeStatus,
+use allotment_containerizer::supervisor::volume_seal::{LockedVolume, SealError};
+use allotment_containerizer::supervisor::volume_transfer::ImportError;
+use allotment_proto::internal::allot::volumes_server::Volumes;
+use allotment_proto::internal::allot::{
+    FindDataRequest, FindDataResponse, ImportVolumeRequest, ListVolumesRequest,
+    ListVolumesResponse, SealVolumeRequest, SnapshotChunk, SnapshotVolumesRequest, VolumeChanged,
+    VolumeChunk, VolumeRef, VolumeSeal,
 };
-use allotment_proto::convert::resources_to_wire;
-use allotment_security::{Object, Right};
-use bytes::{Buf as _, Bytes};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use self::chunks::ChunkReader;
 use super::guard::auth_context;
 use super::query::AgentQuery;
+use crate::config::AgentConfig;
 use crate::internal::core::volume_holders::{VolumeHolders, VolumeKey};
 use crate::internal::core::volumes::volume_directory;
 
-const CHUNK_LEN: usize = 256 << 10;
-/// An export waits when its reader is this many chunks behind.
-const CHUNKS_QUEUED: usize = 4;
+const SOURCES_MAX: usize = 1000;
 
 #[derive(Debug)]
 pub(super) struct VolumeService {
-    pub(super) work_dir: PathBuf,
-    pub(super) queries: mpsc::Sender<AgentQuery>,
+    settings: Arc<VolumeSettings>,
+    queries: mpsc::Sender<AgentQuery>,
+}
+
+#[derive(Debug)]
+struct VolumeSettings {
+    work_dir: PathBuf,
+    host_paths: Vec<PathBuf>,
+    switch_user: bool,
+    /// How long destroyed volumes are kept.
+    gc_delay: Duration,
 }
 
 fn seal_status(error: SealError) -> Status {
@@ -46,7 +60,7 @@ async fn blocking<T: Send + 'static>(
     done.map_err(|join_error| Status::internal(join_error.to_string()))?
 }
 
-/// The key and the directory of a persistent or named volume.
+/// The key and the directory of a persistent, named or destroyed volume.
 fn locate(work_dir: &Path, volume: &VolumeRef) -> Option<(VolumeKey, PathBuf)> {
     if let Some((lot, persistent)) = volume.resources().volumes().next() {
         let relative = volume_directory(lot, persistent);
@@ -57,8 +71,25 @@ fn locate(work_dir: &Path, volume: &VolumeRef) -> Option<(VolumeKey, PathBuf)> {
         }
         return Some((VolumeKey::Persistent(relative), directory));
     }
-    let (directory, name) = named_volumes::locate(work_dir, volume.named())?;
-    Some((VolumeKey::Named(name.to_owned()), directory))
+    match named_volumes::locate(work_dir, volume.named()) {
+        Some((directory, name)) => Some((VolumeKey::Named(name.to_owned()), directory)),
+        None => {
+            let kept = DestroyedVolume::find(work_dir, volume.named())?;
+            Some((VolumeKey::Named(kept.id()), kept.directory()))
+        }
+    }
+}
+
+fn exists(
+    volume: &VolumeRef,
+    key: &VolumeKey,
+    locked: &LockedVolume,
+    holders: &VolumeHolders,
+) -> bool {
+    match key {
+        VolumeKey::Persistent(_) => holders.disks.contains(&volume.resources()),
+        _ => locked.directory.is_dir(),
+    }
 }
 
 fn not_found(volume: &VolumeRef) -> Status {
@@ -69,32 +100,73 @@ fn not_found(volume: &VolumeRef) -> Status {
 }
 
 impl VolumeService {
+    pub(super) fn new(
+        work_dir: &Path,
+        config: &AgentConfig,
+        queries: mpsc::Sender<AgentQuery>,
+    ) -> Self {
+        let settings = Arc::new(VolumeSettings {
+            work_dir: work_dir.to_owned(),
+            host_paths: config
+                .isolators
+                .host_path_volumes
+                .iter()
+                .map(PathBuf::from)
+                .collect(),
+            switch_user: config.switch_user,
+            gc_delay: config.gc_delay,
+        });
+        Self { settings, queries }
+    }
+
     async fn holders(&self) -> Result<VolumeHolders, Status> {
         let (reply, answer) = oneshot::channel();
         let _stopping = self.queries.send(AgentQuery::Volumes(reply)).await;
-        (answer.await).map_err(|_| Status::unavailable("the agent is stopping"))
+        let mut holders =
+            (answer.await).map_err(|_| Status::unavailable("the agent is stopping"))?;
+        // A task that holds an adopted volume uses the named one.
+        let work_dir = &self.settings.work_dir;
+        for (key, users) in holders.by_volume.clone() {
+            if let VolumeKey::Persistent(directory) = key
+                && let Some(named) = adopter(work_dir, &work_dir.join(directory))
+            {
+                let name = named
+                    .file_name()
+                    .unwrap_or_default()
+                    .to_string_lossy()
+                    .into_owned();
+                holders
+                    .by_volume
+                    .entry(VolumeKey::Named(name))
+                    .or_default()
+                    .extend(users);
+            }
+        }
+        Ok(holders)
+    }
+
+    fn locate(&self, volume: &VolumeRef) -> Result<(VolumeKey, PathBuf), Status> {
+        locate(&self.settings.work_dir, volume).ok_or_else(|| {
+            Status::invalid_argument(format!(
+                "\"{:.200}\" is neither a persistent volume nor a named one, such as 1000/cache",
+                volume.id()
+            ))
+        })
     }
 
     /// Locks a volume that no task uses. Also returns whether it exists.
     async fn lock(&self, volume: &VolumeRef) -> Result<(LockedVolume, bool), Status> {
-        let (id, work_dir) = (volume.id(), self.work_dir.clone());
-        let (key, directory) = locate(&work_dir, volume).ok_or_else(|| {
-            Status::invalid_argument(format!(
-                "\"{id:.200}\" is neither a persistent volume nor a named one, such as 1000/cache"
-            ))
-        })?;
+        let (id, work_dir) = (volume.id(), self.settings.work_dir.clone());
+        let (key, directory) = self.locate(volume)?;
         let locked =
             blocking(move || LockedVolume::lock(work_dir, directory).map_err(seal_status)).await?;
         let holders = self.holders().await?;
-        if let Some(holder) = holders.by_volume.get(&key).and_then(|all| all.first()) {
+        if let Some((holder, _)) = holders.by_volume.get(&key).and_then(|all| all.first()) {
             return Err(Status::failed_precondition(format!(
                 "task {holder} uses the volume {id}; scale its owner to 0, or drain the node"
             )));
         }
-        let exists = match key {
-            VolumeKey::Persistent(_) => holders.disks.contains(&volume.resources()),
-            _ => locked.directory.is_dir(),
-        };
+        let exists = exists(volume, &key, &locked, &holders);
         Ok((locked, exists))
     }
 
@@ -104,71 +176,61 @@ impl VolumeService {
     }
 }
 
-/// A volume's seal, path and holders, and with `measure` its size. Blocks.
-fn status_of(
-    work_dir: &Path,
-    volume: VolumeRef,
-    holders: &VolumeHolders,
-    measure: bool,
-) -> io::Result<VolumeStatus> {
-    let mut status = VolumeStatus::default();
-    let mut key = VolumeKey::External(volume.external().to_owned());
-    if let Some((local, directory)) = locate(work_dir, &volume) {
-        key = local;
-        status.set_seal(volume_seal::read_seal(work_dir, &directory)?);
-        status.used_bytes = measure.then(|| used_bytes(&directory)).flatten();
-        status.path = Some(directory.to_string_lossy().into_owned());
-    }
-    status
-        .holders
-        .extend(holders.by_volume.get(&key).into_iter().flatten().cloned());
-    status.volume = volume;
-    Ok(status)
-}
-
 #[tonic::async_trait]
 impl Volumes for VolumeService {
     type ExportStream = ReceiverStream<Result<VolumeChunk, Status>>;
+    type SnapshotStream = ReceiverStream<Result<SnapshotChunk, Status>>;
 
     async fn list(
         &self,
         request: Request<ListVolumesRequest>,
     ) -> Result<Response<ListVolumesResponse>, Status> {
         let caller = auth_context(&request)?.caller().await?;
-        let (holders, work_dir) = (self.holders().await?, self.work_dir.clone());
-        blocking(move || {
-            let (mut volumes, mut response) = (Vec::new(), ListVolumesResponse::default());
-            for (lot, _) in holders.disks.volumes() {
-                let role = lot.reserved_for().map_or("*", |role| role.as_str());
-                if caller.can(Right::View, Object::Role(role)) {
-                    volumes.push(VolumeRef::of_persistent(
-                        &holders.disks.filter(|_, it| it == lot),
-                    ));
-                }
-            }
-            // These volumes have no role.
-            if caller.can(Right::View, Object::Cluster) {
-                volumes.extend(
-                    named_volumes::list(&work_dir)
-                        .into_iter()
-                        .map(VolumeRef::of_named),
-                );
-                volumes.extend(holders.by_volume.keys().filter_map(|key| match key {
-                    VolumeKey::External(id) => Some(VolumeRef::of_external(id.clone())),
-                    _ => None,
-                }));
-                let disks = holders.disks.filter(|_, lot| lot.volume().is_none());
-                response.disks = resources_to_wire(&disks, None);
-            }
-            let measure = request.get_ref().measure();
-            for volume in volumes {
-                response
-                    .volumes
-                    .push(status_of(&work_dir, volume, &holders, measure)?);
-            }
-            Ok(Response::new(response))
-        })
-        .await
+        let (holders, settings) = (self.holders().await?, Arc::clone(&self.settings));
+        let measure = request.get_ref().measure();
+        blocking(move || Ok(Response::new(settings.list(&caller, &holders, measure)?))).await
+    }
+
+    async fn find(
+        &self,
+        request: Request<FindDataRequest>,
+    ) -> Result<Response<FindDataResponse>, Status> {
+        let caller = auth_context(&request)?.caller().await?;
+        let (mut request, settings) = (request.into_inner(), Arc::clone(&self.settings));
+        if request.sources.len() > SOURCES_MAX {
+            return Err(Status::invalid_argument(format!(
+                "cannot look for {} volumes and paths at once; ask for at most {SOURCES_MAX}",
+                request.sources.len()
+            )));
+        }
+        request
+            .host_user
+            .take_if(|it| caller.may_run_as(it).is_err());
+        blocking(move || Ok(Response::new(settings.find(request)))).await
+    }
+
+    async fn snapshot(
+        &self,
+        request: Request<SnapshotVolumesRequest>,
+    ) -> Result<Response<Self::SnapshotStream>, Status> {
+        let ids = Vec::from_iter(request.get_ref().volumes.iter().map(VolumeRef::id));
+        auth_context(&request)?.about(format!("volume {}", ids.join(", ")));
+        Ok(Response::new(
+            self.take_snapshot(request.into_inner()).await?,
+        ))
+    }
+
+    async fn record_backup(
+        &self,
+        request: Request<VolumeRef>,
+    ) -> Result<Response<VolumeChanged>, Status> {
+        auth_context(&request)?.about(format!("volume {}", request.get_ref().id()));
+        let ((_, directory), work_dir) = (
+            self.locate(request.get_ref())?,
+            self.settings.work_dir.clone(),
+        );
+        blocking(move || Ok(record_backup(&work_dir, &directory)?)).await?;
+        Ok(Response::new(VolumeChanged::default()))
     }
 
     async fn export(
@@ -178,20 +240,14 @@ impl Volumes for VolumeService {
         auth_context(&request)?.about(format!("volume {}", request.get_ref().id()));
         let locked = self.lock_existing(request.get_ref()).await?;
         locked.require_complete().map_err(seal_status)?;
-        let (chunks, stream) = mpsc::channel(CHUNKS_QUEUED);
-        tokio::task::spawn_blocking(move || {
-            let exported = locked.export(&mut BufWriter::with_capacity(
-                CHUNK_LEN,
-                ChunkWriter(&chunks),
-            ));
-            // Before the stream ends, so that the caller's next call finds it unlocked.
-            drop(locked);
-            if let Err(error) = exported {
-                let status = Status::data_loss(format!("cannot read the volume: {error}"));
-                let _gone = chunks.blocking_send(Err(status));
-            }
-        });
-        Ok(Response::new(ReceiverStream::new(stream)))
+        let message = |data| {
+            let mut chunk = VolumeChunk::default();
+            chunk.data = data;
+            chunk
+        };
+        let stream =
+            chunks::stream(move |sender| locked.export(&mut chunks::writer(sender, message)));
+        Ok(Response::new(stream))
     }
 
     async fn import(
@@ -226,7 +282,7 @@ impl Volumes for VolumeService {
         let (volume, seal) = (&request.get_ref().volume, request.get_ref().seal());
         auth_context(&request)?.about(format!("volume {}", volume.id()));
         if let (Some(_), Some((VolumeKey::Named(name), _))) =
-            (&volume.persistent, locate(&self.work_dir, volume))
+            (&volume.persistent, locate(&self.settings.work_dir, volume))
         {
             return Err(Status::failed_precondition(format!(
                 "this volume has become the named volume {name}; move or remove that one"
@@ -254,45 +310,12 @@ impl Volumes for VolumeService {
         auth_context(&request)?.about(format!("volume {}", volume.id()));
         let (locked, _) = self.lock(&volume).await?;
         blocking(move || {
-            destroy_volume(&locked.work_dir, &locked.directory.to_string_lossy())?;
+            match DestroyedVolume::find(&locked.work_dir, volume.named()) {
+                Some(kept) => kept.delete(&locked.work_dir)?,
+                None => destroy_volume(&locked.work_dir, &locked.directory.to_string_lossy())?,
+            }
             Ok(Response::new(VolumeChanged::default()))
         })
         .await
-    }
-}
-
-/// Writes chunks to an export stream. Use it only on a blocking thread.
-struct ChunkWriter<'a>(&'a mpsc::Sender<Result<VolumeChunk, Status>>);
-
-impl Write for ChunkWriter<'_> {
-    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        let (mut chunk, len) = (VolumeChunk::default(), data.len().min(CHUNK_LEN));
-        chunk.data = Bytes::copy_from_slice(&data[..len]);
-        let sent = self.0.blocking_send(Ok(chunk));
-        sent.map(|()| len)
-            .map_err(|_| io::ErrorKind::BrokenPipe.into())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// Reads chunks from an import stream. Use it only on a blocking thread.
-struct ChunkReader {
-    stream: Streaming<ImportVolumeRequest>,
-    rest: Bytes,
-}
-
-impl Read for ChunkReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.rest.is_empty() {
-            let next = tokio::runtime::Handle::current().block_on(self.stream.message());
-            match next.map_err(io::Error::other)? {
-                Some(message) => self.rest = message.data.unwrap_or_default(),
-                None => break,
-            }
-        }
-        (&mut self.rest).reader().read(buffer)
     }
 }

@@ -1,22 +1,31 @@
 //! `allot app import`: creates or updates the group of a Compose file, and stores its secrets.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use allotment_operator::apps::AppsRequest;
 use allotment_operator::secret;
-use allotment_services::compose::{self, Imported};
+use allotment_proto::internal::allot::FindDataRequest;
+use allotment_services::compose::{self, GroupStorage, Imported};
 use allotment_services::core::id::resolve;
+use allotment_services::internal::import_for_cluster;
 use anyhow::Context as _;
 use hyper::Method;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::api::{ServicesApiClient, checked_id, group_path};
 use super::{AppChangeFlags, bytes_of};
 use crate::context::CliContext;
 use crate::exit::CliError;
+use crate::inventory::ask_agents;
 use crate::output::{self, OutputFormat};
+
+const FIND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Converts a file and prints the notes. With a cluster, its group's data decides the volumes.
 pub(super) async fn read(
-    cluster: Option<(&ServicesApiClient, AppChangeFlags)>,
+    cluster: Option<(&CliContext, &ServicesApiClient, AppChangeFlags)>,
     file: &str,
     name: Option<&str>,
 ) -> anyhow::Result<Imported> {
@@ -34,7 +43,7 @@ pub(super) async fn read(
         compose::import(&bytes, &around).map_err(|reason| rejected(file, &reason))?;
     let group = imported.group["id"].as_str().unwrap_or_default();
     // A framework of release 0.2.0 does not have this route.
-    if let Some((api, change)) = cluster
+    if let Some((ctx, api, change)) = cluster
         && let Some(mut present) = api
             .find(&format!("/v1/storage/{}", checked_id(group)?))
             .await?
@@ -44,14 +53,79 @@ pub(super) async fn read(
             present["images"] = images(api, &imported.group).await?;
         }
         present["isForced"] = change.force.into();
-        let present = serde_json::from_value(present).context("cannot read the group's storage")?;
-        imported = compose::import_into(&bytes, &around, &present)
-            .map_err(|reason| rejected(file, &reason))?;
+        let convert = |present: &Value| -> anyhow::Result<Imported> {
+            let present =
+                GroupStorage::deserialize(present).context("cannot read the group's storage")?;
+            Ok(import_for_cluster(&bytes, &around, &present)
+                .map_err(|reason| rejected(file, &reason))?)
+        };
+        imported = convert(&present)?;
+        let sources = sources_of(&imported.group);
+        if let Some(host_user) = present["hostUser"].as_str().filter(|_| !sources.is_empty()) {
+            let host_user = Some(host_user.to_owned());
+            present["agents"] = find_data(ctx, &FindDataRequest { host_user, sources })
+                .await?
+                .into();
+            imported = convert(&present)?;
+        }
     }
     for note in &imported.notes {
         output::note(note);
     }
     Ok(imported)
+}
+
+/// The host paths and the names of the volumes that a group's apps mount.
+fn sources_of(group: &Value) -> Vec<String> {
+    let items = |list: &Value| list.as_array().cloned().unwrap_or_default();
+    let mut sources = BTreeSet::new();
+    for container in items(&group["apps"]).iter().map(|it| &it["container"]) {
+        let paths = items(&container["volumes"]);
+        sources.extend(
+            paths
+                .iter()
+                .filter_map(|it| it["hostPath"].as_str())
+                .map(str::to_owned),
+        );
+        let mounts = items(&container["docker"]["parameters"]);
+        let mounts = mounts.iter().filter(|it| it["key"] == "volume");
+        sources.extend(
+            mounts
+                .filter_map(|it| it["value"].as_str()?.split(':').next())
+                .map(str::to_owned),
+        );
+    }
+    sources.into_iter().collect()
+}
+
+/// Each agent's answer. There is none if the agents cannot be asked from here.
+async fn find_data(ctx: &CliContext, request: &FindDataRequest) -> anyhow::Result<Vec<Value>> {
+    let agents = allotment_operator::node::agents(ctx).await?;
+    let answers = ask_agents(&agents, FIND_TIMEOUT, async |node| {
+        node.find(request.clone()).await
+    })
+    .await;
+    let cause = match answers.first() {
+        _ if answers.iter().any(|it| matches!(it, Ok(None))) => {
+            Some("some are of an earlier release".to_owned())
+        }
+        Some(Err(error)) if answers.iter().all(Result::is_err) => Some(format!("{error:#}")),
+        _ => None,
+    };
+    if let Some(cause) = cause {
+        output::note(&format!(
+            "cannot ask the agents where the data is ({cause}), so a new service may get an empty directory; pin one whose data exists with a `node.hostname` constraint"
+        ));
+        return Ok(Vec::new());
+    }
+    let all = agents.iter().zip(answers).map(|(agent, answer)| {
+        let (is_silent, found) = (answer.is_err(), answer.ok().flatten().unwrap_or_default());
+        json!({
+            "id": agent.id, "host": agent.hostname, "attributes": agent.attributes,
+            "isSilent": is_silent, "withData": found.with_data, "empty": found.empty,
+        })
+    });
+    Ok(all.collect())
 }
 
 /// What the images of a group's apps declare.
@@ -144,7 +218,7 @@ fn updates(id: &str, group: &Value, present: &Value) -> Value {
     for other in present.filter_map(|app| app["id"].as_str()) {
         if !apps.iter().any(|app| app["id"] == other) {
             output::note(&format!(
-                "{other} is not in the file and is left unchanged; delete it with `allot app rm {other}`"
+                "{other} is not in the file and is left unchanged; delete it with `allot app rm {other}`, whose --dry-run says what happens to its data"
             ));
         }
     }

@@ -72,7 +72,7 @@ pub(crate) struct AgentArgs {
     /// without root refuses the tasks of other users
     #[arg(long)]
     no_switch_user: bool,
-    /// Keep the sandbox of a finished task for at most this long [default: 1 week]
+    /// Keep the sandbox of a finished task, and a destroyed volume, for at most this long [default: 1 week]
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     gc_delay: Option<Duration>,
     /// Keep this fraction of the disk free; sandboxes are deleted sooner as the disk fills

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use allotment_proto::allot::volumes_client::VolumesClient;
-use allotment_proto::allot::{
-    AgentView, ImportVolumeRequest, ListVolumesRequest, ListVolumesResponse, ReserveRequest,
-    SealVolumeRequest, VolumeRef, VolumeSeal,
-};
 use allotment_proto::convert::{resources_from_wire, resources_to_wire};
+use allotment_proto::internal::allot::volumes_client::VolumesClient;
+use allotment_proto::internal::allot::{
+    AgentView, FindDataRequest, FindDataResponse, ImportVolumeRequest, ListVolumesRequest,
+    ListVolumesResponse, ReserveRequest, SealVolumeRequest, SnapshotChunk, SnapshotVolumesRequest,
+    VolumeRef, VolumeSeal,
+};
 use allotment_proto::mesos::{
     self,
     master::{Call, call},
@@ -31,6 +32,7 @@ use crate::rpc::{self, PeerComponent};
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 const POLL: Duration = Duration::from_millis(100);
 const POLLS_MAX: u32 = 300;
+const SNAPSHOT_RETRIES: u32 = 2;
 
 /// An archive as a stream of chunks.
 pub(crate) type ArchiveChunks<'a> = LocalBoxStream<'a, anyhow::Result<Bytes>>;
@@ -58,7 +60,7 @@ impl AgentVolumeClient {
     fn refused(&self, status: &tonic::Status) -> anyhow::Error {
         if status.code() == tonic::Code::Unimplemented {
             return anyhow::anyhow!(
-                "the agent of {} is too old for `allot volume`; upgrade it",
+                "the agent of {} is too old for this; upgrade it",
                 self.agent.hostname
             );
         }
@@ -86,6 +88,59 @@ impl AgentVolumeClient {
             .map_ok(|it| it.data)
             .map_err(|it| self.refused(&it))
             .boxed_local())
+    }
+
+    /// Returns once the agent has copied the volumes. Their tasks are frozen for at most `freeze`.
+    pub(crate) async fn snapshot(
+        &self,
+        volumes: Vec<VolumeRef>,
+        freeze: Option<Duration>,
+    ) -> anyhow::Result<LocalBoxStream<'_, anyhow::Result<SnapshotChunk>>> {
+        let freeze_seconds = freeze.map(|it| it.as_secs_f64());
+        let (request, mut n_retries) = (
+            SnapshotVolumesRequest {
+                volumes,
+                freeze_seconds,
+            },
+            0,
+        );
+        loop {
+            match self.client().snapshot(request.clone()).await {
+                Ok(chunks) => {
+                    return Ok(chunks
+                        .into_inner()
+                        .map_err(|it| self.refused(&it))
+                        .boxed_local());
+                }
+                Err(status)
+                    if status.code() == tonic::Code::Aborted && n_retries < SNAPSHOT_RETRIES =>
+                {
+                    n_retries += 1
+                }
+                Err(status) => return Err(self.refused(&status)),
+            }
+        }
+    }
+
+    /// An export counts even if this fails, as it does on a read-only disk.
+    pub(crate) async fn record_backup(&self, volume: &VolumeRef) {
+        if let Err(status) = self.client().record_backup(volume.clone()).await {
+            let cause = self.refused(&status);
+            crate::output::note(&format!(
+                "`allot status` will not know of this backup: {cause}"
+            ));
+        }
+    }
+
+    /// `None` from an agent of release 0.3.0.
+    pub(crate) async fn find(
+        &self,
+        request: FindDataRequest,
+    ) -> anyhow::Result<Option<FindDataResponse>> {
+        match self.client().find(request).await {
+            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
+            answer => Ok(Some(answer.map_err(|it| self.refused(&it))?.into_inner())),
+        }
     }
 
     pub(crate) async fn import(

@@ -1,12 +1,11 @@
-//! `allot volume export` and `import`.
+//! `allot volume import` and `restore`.
 
-use std::io::{IsTerminal as _, Read, Write as _};
+use std::io::Read;
 use std::path::Path;
 
 use allotment_framework_sdk::runtime::volumes::VolumeClaim;
 use allotment_proto::allot::VolumeRef;
 use allotment_types::{Fixed, ResourceName, Resources};
-use anyhow::Context as _;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -15,47 +14,10 @@ use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::exit::usage;
 use crate::inventory::node::{AgentVolumeClient, ArchiveChunks};
-use crate::inventory::{ListedVolumeState, VolumeInventory};
-use crate::{files, output};
+use crate::inventory::{ListedVolume, ListedVolumeKind, ListedVolumeState, VolumeInventory};
+use crate::output;
 
 const CHUNK_LEN: u64 = 256 << 10;
-
-pub(super) async fn export(
-    ctx: &CliContext,
-    selector: &VolumeSelector,
-    file: &Path,
-) -> anyhow::Result<()> {
-    let is_stdout = file == Path::new("-");
-    if is_stdout && std::io::stdout().is_terminal() {
-        return Err(usage(
-            "standard output is a terminal; name a file, or use a pipe",
-        ));
-    }
-    if file.metadata().is_ok_and(|found| !found.is_file()) {
-        return Err(usage(format!(
-            "{} is not a regular file; name one, or - for standard output",
-            file.display()
-        )));
-    }
-    let all = VolumeInventory::gather(ctx, None, false).await?;
-    let volume = all.select(selector)?;
-    let (data, node) = (volume.files()?, all.node(&volume.agent_id).await?);
-    let mut chunks = node.export(data).await?;
-    if is_stdout {
-        while let Some(chunk) = chunks.try_next().await? {
-            output::bytes(&chunk)?;
-        }
-        return Ok(());
-    }
-    // A failed export must not replace an earlier archive.
-    let mut draft = files::private_draft(file)?;
-    let unwritable = || format!("cannot write {}", file.display());
-    while let Some(chunk) = chunks.try_next().await? {
-        draft.write_all(&chunk).with_context(unwritable)?;
-    }
-    draft.commit().with_context(unwritable)?;
-    report(ctx, "exported", &[&volume.id], &volume.node)
-}
 
 /// Reads on a thread, so that a slow pipe does not stall the connection.
 fn read(file: &Path) -> anyhow::Result<ArchiveChunks<'_>> {
@@ -92,33 +54,88 @@ pub(super) async fn import(
         let volume = all.select(selector)?;
         let (data, node) = (volume.files()?, all.node(&volume.agent_id).await?);
         node.import(data, replace, chunks).await?;
+        note_replaced(replace);
         return report(ctx, "imported", &[&volume.id], &volume.node);
     };
     let node = all.node(to).await?;
     let is_named =
         (selector.volume.split_once('/')).is_some_and(|(uid, _)| uid.parse::<u32>().is_ok());
-    let data = if is_named {
+    let is_missing =
+        |it: &ListedVolume| it.id == selector.volume && it.state == ListedVolumeState::Missing;
+    let data = if is_named && !all.volumes.iter().any(is_missing) {
         let data = VolumeRef::of_named(selector.volume.clone());
         node.import(&data, replace, chunks).await?;
         data
     } else {
-        restore(ctx, (&all, selector), &node, replace, chunks).await?
+        recreate(ctx, (&all, selector), &node, replace, chunks).await?
     };
+    note_replaced(replace);
     report(ctx, "imported", &[data.id()], &node.agent.hostname)
 }
 
-/// Creates a missing persistent volume again, and points its owner to it.
-async fn restore(
+fn note_replaced(replace: bool) {
+    if replace {
+        output::note(super::KEPT_NOTE);
+    }
+}
+
+/// Copies the kept files of a destroyed volume into the volume `into`, or else to their old name.
+pub(super) async fn restore_destroyed(
+    ctx: &CliContext,
+    selector: &VolumeSelector,
+    into: Option<String>,
+    replace: bool,
+) -> anyhow::Result<()> {
+    let (all, id) = (
+        VolumeInventory::gather(ctx, None, false).await?,
+        &selector.volume,
+    );
+    let kept = all.find_destroyed(selector).ok_or_else(|| {
+        CliError::NotFound(format!(
+            "no agent keeps a destroyed volume {id:?}; see `allot volume list --destroyed`"
+        ))
+    })?;
+    let (data, agent) = match (into, id.rsplit_once('@')) {
+        (Some(volume), _) => {
+            let target = all.select(&VolumeSelector { volume, node: None })?;
+            (target.files()?.clone(), &target.agent_id)
+        }
+        (None, Some((name, _))) if kept.kind == ListedVolumeKind::Named => {
+            (VolumeRef::of_named(name.to_owned()), &kept.agent_id)
+        }
+        (None, _) => {
+            return Err(usage(
+                "a persistent volume needs an owner; add its app again, scale that to 0 once it has started, and pass --into APP --replace",
+            ));
+        }
+    };
+    let (source, target) = (all.node(&kept.agent_id).await?, all.node(agent).await?);
+    target
+        .import(&data, replace, source.export(kept.files()?).await?)
+        .await?;
+    note_replaced(replace);
+    report(ctx, "restored", &[data.id()], &target.agent.hostname)
+}
+
+/// Creates a missing volume again, and points its owner to it.
+async fn recreate(
     ctx: &CliContext,
     (all, selector): (&VolumeInventory, &VolumeSelector),
     node: &AgentVolumeClient,
     replace: bool,
     chunks: ArchiveChunks<'_>,
 ) -> anyhow::Result<VolumeRef> {
-    let volume = all.select(selector)?;
-    let is_lost = |it: &&super::ListedVolume| {
-        it.state == ListedVolumeState::Missing || it.agent_id == node.agent.id
+    // A named volume may have copies that nobody needs.
+    let missing = all
+        .select_all(selector)?
+        .into_iter()
+        .filter(|it| it.state == ListedVolumeState::Missing);
+    let volume = match Vec::from_iter(missing)[..] {
+        [only] if only.id == selector.volume => only,
+        _ => all.select(selector)?,
     };
+    let is_lost =
+        |it: &&ListedVolume| it.state == ListedVolumeState::Missing || it.agent_id == node.agent.id;
     if let Some(surviving) = all
         .with_siblings(volume)
         .into_iter()
@@ -150,6 +167,9 @@ async fn restore(
 }
 
 fn claimed(claim: &VolumeClaim) -> anyhow::Result<VolumeRef> {
+    if claim.id.contains('/') {
+        return Ok(VolumeRef::of_named(claim.id.clone()));
+    }
     let disk = Resources::EMPTY.with_scalar(ResourceName::DISK, Fixed::from_f64(claim.size_mib)?);
     let volume =
         disk.reserved(&claim.role.parse()?, None)

@@ -75,7 +75,7 @@ pub(super) async fn move_to(
         .reassign(Some(&target.agent), false)
         .await
         .with_context(unfinished)?;
-    if volume.kind == ListedVolumeKind::Named {
+    if volume.kind == ListedVolumeKind::Named && volume.claims.is_empty() {
         notify_apps(ctx, &all, volume, &target.agent.id)
             .await
             .with_context(unfinished)?;
@@ -89,7 +89,7 @@ pub(super) async fn move_to(
     report(ctx, "moved", &ids(&volumes), host)
 }
 
-/// Lets the apps that mount a named volume follow it. Their framework knows it only by its name.
+/// Lets deleted apps follow a named volume when they return. Their framework knows it only by its name.
 async fn notify_apps(
     ctx: &CliContext,
     all: &VolumeInventory,
@@ -172,6 +172,13 @@ pub(super) async fn remove(
     force: bool,
 ) -> anyhow::Result<()> {
     let all = VolumeInventory::gather(ctx, None, false).await?;
+    if let Some(kept) = all.find_destroyed(selector) {
+        all.node(&kept.agent_id)
+            .await?
+            .destroy(ctx, kept.files()?)
+            .await?;
+        return report(ctx, "deleted", &[&kept.id], &kept.node);
+    }
     let volume = all.select(selector)?;
     let volumes = all.with_siblings(volume);
     // If the owner's own volume is unreachable, the orphan may be the last copy.
@@ -179,17 +186,18 @@ pub(super) async fn remove(
         .volumes
         .iter()
         .find(|it| it.id == volume.id && it.data.is_none());
-    if volume.kind == ListedVolumeKind::Persistent
-        && (!volume.is_orphan || unavailable.is_some())
-        && !force
-    {
+    let is_needed = match volume.kind {
+        ListedVolumeKind::Named => !volume.claims.is_empty() && volume.id != selector.volume,
+        kind => kind == ListedVolumeKind::Persistent && !volume.is_orphan,
+    };
+    if (is_needed || unavailable.is_some()) && !force {
         let owner = unavailable
             .unwrap_or(volume)
             .owner
             .as_deref()
             .unwrap_or("an unknown framework");
         return Err(usage(format!(
-            "this permanently destroys the data of {owner} in {}; pass --force to do that",
+            "this destroys the data of {owner} in {}; pass --force to do that",
             ids(&volumes).join(", ")
         )));
     }
@@ -208,8 +216,11 @@ pub(super) async fn remove(
         node.seal(data, VolumeSeal::Leaving).await?;
     }
     volume.reassign(None, false).await?;
-    for (data, _, node) in stored {
+    for (data, _, node) in &stored {
         node.destroy(ctx, data).await?;
+    }
+    if !stored.is_empty() {
+        output::note(super::KEPT_NOTE);
     }
     report(ctx, "removed", &ids(&volumes), &volume.node)
 }

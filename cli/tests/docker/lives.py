@@ -26,6 +26,7 @@ _COMMAND_SECONDS = 90
 _SETTLE_SECONDS = 30
 """A container of Allotment's that is not as Compose's after this long never will be."""
 _PARALLEL = 20
+_DATA_ON_TWO_HOSTS = "bring both to one host"
 
 Command = Callable[[Step, Path], bool]
 """Performs a step in its project's directory, and returns whether it was accepted."""
@@ -138,9 +139,14 @@ def _run_allotment(life: Life, allot: str, answers: list[Json]) -> str | None:
         words = ["rm", "--group", f"/{step.project}"] if step.verb == "down" else ["restart", f"/{step.project}/{step.service}"]
         return _succeeds(directory, allot, "app", *words, "--wait")[0]
 
-    containers, n_running, difference = Containers(life), 0, None
+    containers, n_running, difference, is_last = Containers(life), 0, None, False
     for number, (step, answer) in enumerate(zip(life.steps, answers, strict=True), 1):
         found: Json = {"accepted": containers.perform(step, command, n_running)}
+        log = host.ROOT / "projects" / step.project / "log"
+        if answer["accepted"] and not found["accepted"] and _DATA_ON_TWO_HOSTS in log.read_text():
+            # Docker has one host. The manual lists this refusal, which must change nothing.
+            print(f"{life.name} ends at step {number}, which needs data of both agents")
+            answer, is_last = {"accepted": False, "events": [], "data": answers[number - 2]["data"]}, True
         n_running, deadline = len(answer["data"]), time.monotonic() + _SETTLE_SECONDS
         while True:
             found |= {"data": containers.reports("report", n_running, 3), "events": containers.events()}
@@ -150,6 +156,7 @@ def _run_allotment(life: Life, allot: str, answers: list[Json]) -> str | None:
         if keys:
             lines = [f"    {it}:\n      Compose:   {answer[it]}\n      Allotment: {found[it]}" for it in keys]
             difference = "\n".join([f"{life.name} step {number} ({step.change or step.verb}):", *lines])
+        if keys or is_last:
             break
     for project in {it.project for it in life.steps} - {""}:
         _succeeds(host.ROOT, allot, "app", "rm", "--group", f"/{project}", "--force")
@@ -178,6 +185,7 @@ def _cluster(allot: str) -> Iterator[None]:
                 f"--work-dir={host.ROOT}/agents/{name}",
                 "--resources=cpus:64;mem:65536;disk:262144;ports:[31000-31999]",
                 f"--host-path-volumes={host.VOLUMES},{DATA}",
+                f"--attributes=allot.shared_paths:{host.VOLUMES}",
                 "--tasks-end-with-agent",
             ]
             stack.enter_context(host.daemon(name, [*prefix, allot, "agent", *flags], "ready agent"))

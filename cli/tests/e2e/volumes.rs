@@ -82,7 +82,8 @@ fn an_app_never_starts_on_an_empty_volume_unless_its_data_is_abandoned() {
     site.0.reboot_host(first).unwrap();
     site.has_started_on(&[first, first]);
 
-    site.fails("allot volume export alpha/db db.tar", "uses the volume");
+    site.ok("allot volume export alpha/db - | tar -xO ./log | grep -c . | grep -x 2");
+    site.fails("allot volume rm alpha/db --force", "may still use the volume");
     let warning = site.ok(&format!("allot node drain {first} --immediate --wait 2>&1"));
     assert!(warning.contains("has volumes (1): /alpha/db"), "{warning}");
     site.until("allot why /alpha/db", "allot volume move");
@@ -124,7 +125,7 @@ fn an_app_never_starts_on_an_empty_volume_unless_its_data_is_abandoned() {
         &format!("allot volume move alpha/db --to {second}"),
         "already has",
     );
-    site.fails("allot volume rm alpha/db", "permanently destroys");
+    site.fails("allot volume rm alpha/db", "destroys the data of /alpha/db");
     site.ok(&format!(
         "allot volume rm 'services#data' --node {second}; allot volume rm alpha/db --force; allot node deactivate {first}"
     ));

@@ -44,7 +44,7 @@ pub struct ListedVolume {
     pub state: ListedVolumeState,
     pub owner: Option<String>,
     pub framework: Option<String>,
-    /// The framework that created it has responded, and does not claim it.
+    /// The framework that created it has responded, and does not claim it. No app or task uses a named one.
     pub is_orphan: bool,
     pub role: Option<String>,
     pub size_mib: Option<f64>,
@@ -101,7 +101,7 @@ impl ListedVolume {
             ))),
             (Some(data), _) => Ok(data),
             (None, ListedVolumeState::Unreachable) => bail!(
-                "node {node}, which has the volume {id}, does not respond; bring it back, or run `allot node rm {node}` if it is lost"
+                "node {node}, which has the volume {id}, does not respond; bring it back, export there with `allot volume export --work-dir`, or run `allot node rm {node}` if it is lost"
             ),
             (None, _) => bail!(
                 "the volume {id} is missing from node {node}; start that node's agent, restore the data with `allot volume import --to NODE`, or abandon it with `allot volume rm --force`"
@@ -142,6 +142,11 @@ impl ListedVolume {
     }
 }
 
+/// The name in the id of a named volume.
+fn name_of(id: &str) -> Option<&str> {
+    Some(id.split_once('/')?.1)
+}
+
 /// Joins each agent's listing with the claims, each after its framework's name and URL. Returns
 /// the volumes, and a warning for each agent that did not respond.
 ///
@@ -163,29 +168,43 @@ pub fn join<E: std::fmt::Display>(
             unresponsive.insert(&agent.id);
             Vec::new()
         });
-        for volume in listed
-            .into_iter()
-            .map(|status| ListedVolume::on(agent, status))
-        {
+        // A persistent volume that has become a named one is only a link to it.
+        let is_link = |it: &VolumeStatus| {
+            it.volume.persistent.is_some() && it.path().rsplit('/').nth(2) == Some("named-volumes")
+        };
+        let stored = listed.into_iter().filter(|it| !is_link(it));
+        for volume in stored.map(|status| ListedVolume::on(agent, status)) {
             // Ids are unique only within a role.
             let key = (volume.id.clone(), agent.id.clone());
             volumes.entry(key).or_insert_with(Vec::new).push(volume);
         }
     }
     let hostnames: BTreeMap<_, _> = agents.iter().map(|it| (&it.id, &it.hostname)).collect();
-    let mut prefixes = Vec::new();
+    let (mut prefixes, mut names) = (Vec::new(), BTreeSet::new());
     for (name, url, response) in responses {
         for claim in response.claims {
+            let volume_name = name_of(&claim.id).filter(|_| claim.instance.starts_with("named:"));
+            if let Some(volume_name) = volume_name {
+                names.insert((volume_name.to_owned(), claim.agent.clone()));
+                // An agent creates a named volume when a task needs it.
+                let has_answered =
+                    hostnames.contains_key(&claim.agent) && !unresponsive.contains(&claim.agent);
+                if has_answered && !volumes.contains_key(&(claim.id.clone(), claim.agent.clone())) {
+                    continue;
+                }
+            }
             let absent = || {
                 vec![ListedVolume {
                     id: claim.id.clone(),
+                    kind: volume_name
+                        .map_or(ListedVolumeKind::Persistent, |_| ListedVolumeKind::Named),
                     state: if unresponsive.contains(&claim.agent) {
                         ListedVolumeState::Unreachable
                     } else {
                         ListedVolumeState::Missing
                     },
                     role: Some(claim.role.clone()),
-                    size_mib: Some(claim.size_mib),
+                    size_mib: volume_name.is_none().then_some(claim.size_mib),
                     node: hostnames
                         .get(&claim.agent)
                         .copied()
@@ -206,12 +225,18 @@ pub fn join<E: std::fmt::Display>(
         prefixes.push(response.id_prefix);
     }
     let mut volumes: Vec<ListedVolume> = volumes.into_values().flatten().collect();
-    for volume in volumes
-        .iter_mut()
-        .filter(|it| it.kind == ListedVolumeKind::Persistent)
-    {
-        volume.is_orphan =
-            volume.claims.is_empty() && prefixes.iter().any(|it| volume.id.starts_with(it));
+    for volume in &mut volumes {
+        volume.is_orphan = volume.claims.is_empty()
+            && match (volume.kind, name_of(&volume.id)) {
+                (ListedVolumeKind::Persistent, _) => {
+                    prefixes.iter().any(|it| volume.id.starts_with(it))
+                }
+                (ListedVolumeKind::Named, Some(name)) => {
+                    let is_claimed = names.contains(&(name.to_owned(), volume.agent_id.clone()));
+                    !prefixes.is_empty() && !is_claimed && volume.tasks.is_empty()
+                }
+                _ => false,
+            };
     }
     volumes.sort_by(|a, b| a.owner.cmp(&b.owner));
     (volumes, warnings)

@@ -18,6 +18,22 @@ pub mod core;
 
 mod edge;
 
+/// For Allotment's own crates. It is not offered, and may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::compose::error::ClusterImportError;
+    use crate::compose::{ComposeContext, GroupStorage, Imported};
+
+    /// Like [`crate::compose::import_into`], with an error of its own for data that is missing.
+    pub fn import_for_cluster(
+        bytes: &[u8],
+        context: &ComposeContext<'_>,
+        present: &GroupStorage,
+    ) -> Result<Imported, ClusterImportError> {
+        crate::compose::convert(bytes, context, present)
+    }
+}
+
 pub use allotment_framework_sdk::runtime::{Running, StartError};
 pub use config::{ServicesConfig, ServicesConfigError};
 pub use edge::{DESCRIPTOR, start, start_with};

@@ -19,4 +19,4 @@ mod reuse;
 mod sealed;
 pub(super) mod shared_pid;
 pub(super) mod task;
-pub(super) mod tree;
+pub(crate) mod tree;

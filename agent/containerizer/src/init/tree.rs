@@ -22,7 +22,7 @@ pub(in super::super) fn descendants(root: Pid, spared: &BTreeSet<i32>) -> BTreeS
 }
 
 /// The children of one process, of all of its threads.
-fn children(parent: i32) -> Vec<i32> {
+pub(crate) fn children(parent: i32) -> Vec<i32> {
     let Ok(threads) = fs::read_dir(format!("/proc/{parent}/task")) else {
         return Vec::new();
     };

@@ -2,8 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use nix::unistd::geteuid;
-
 use super::error::VolumeProvisionError;
 use super::permissions::directories_in;
 use super::user::ContainerUser;
@@ -22,8 +20,7 @@ pub(super) fn resolve(
     work_dir: &Path,
     host_user: &ContainerUser,
 ) -> Result<(), VolumeProvisionError> {
-    let uid = host_user.host_credentials().map(|(uid, ..)| uid);
-    let uid = uid.unwrap_or_else(|| geteuid().as_raw());
+    let uid = host_user.host_uid();
     for volume in &mut launch.confinement.volumes {
         if let Some(MountSource::Named(source)) = &volume.source {
             let (name, adopted) = split_adoption(source);
@@ -57,7 +54,10 @@ pub fn list(work_dir: &Path) -> Vec<String> {
     for user in directories_in(&top) {
         for volume in directories_in(&user) {
             let id = volume.strip_prefix(&top).ok().and_then(Path::to_str);
-            ids.extend(id.map(str::to_owned));
+            ids.extend(
+                id.filter(|id| locate(work_dir, id).is_some())
+                    .map(str::to_owned),
+            );
         }
     }
     ids

@@ -154,6 +154,11 @@ impl ContainerUser {
             .or_else(|| self.switch_to.clone())
     }
 
+    pub(super) fn host_uid(&self) -> u32 {
+        let uid = self.host_credentials().map(|(uid, ..)| uid);
+        uid.unwrap_or_else(|| geteuid().as_raw())
+    }
+
     /// The directory with the `passwd` and `group` of a dynamic account.
     pub(super) fn account_files(&self, work_dir: &Path) -> Option<PathBuf> {
         self.is_dynamic
@@ -196,6 +201,15 @@ impl ContainerUser {
             .try_for_each(write)
             .map_err(|error| HostUserError::WriteAccountFiles { directory, error })
     }
+}
+
+/// The uid under which the named volumes of this host user are stored. Blocks.
+pub fn host_uid(name: &str, switch_user: bool) -> Option<u32> {
+    Some(
+        ContainerUser::find_for_image(Some(name), switch_user)
+            .ok()?
+            .host_uid(),
+    )
 }
 
 fn look_up(name: &str) -> Result<Option<Account>, HostUserError> {

@@ -13,7 +13,7 @@ use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{Mode, UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::geteuid;
-use rustix::fs::{XattrFlags, lgetxattr, llistxattr, lsetxattr};
+use rustix::fs::{Stat, XattrFlags, getxattr, listxattr, lsetxattr};
 use rustix::io::Errno;
 use tar::{Archive, Builder, Entry, EntryType, Header};
 
@@ -33,31 +33,39 @@ fn invalid(message: impl Into<String>) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, message.into())
 }
 
-fn xattrs(path: &Path, buffer: &mut [u8]) -> io::Result<PaxExtensions> {
-    let len = match llistxattr(path, &mut *buffer) {
-        Err(Errno::NOTSUP) => 0,
-        other => other?,
-    };
+/// The extended attributes of a file other than a symbolic link.
+fn xattrs(path: &Path) -> io::Result<PaxExtensions> {
+    // Most files have none, and need no buffer.
+    if matches!(
+        listxattr(path, &mut [0_u8; 0][..]),
+        Ok(0) | Err(Errno::NOTSUP)
+    ) {
+        return Ok(Vec::new());
+    }
+    let mut buffer = vec![0; XATTR_LEN_MAX];
+    let len = listxattr(path, &mut buffer[..])?;
     let names = String::from_utf8_lossy(&buffer[..len]).into_owned();
     // Labels of security modules belong to the host.
     let is_portable = |name: &&str| !name.starts_with("security.") || name.ends_with(".capability");
     let read = |name| {
-        let len = lgetxattr(path, name, &mut *buffer)?;
-        let value = &buffer[..len];
-        Ok(if value.contains(&b'\n') {
-            (
-                format!("{BASE64_XATTR_PREFIX}{name}"),
-                STANDARD_NO_PAD.encode(value).into_bytes(),
-            )
-        } else {
-            (format!("{XATTR_PREFIX}{name}"), value.to_vec())
-        })
+        let len = getxattr(path, name, &mut buffer[..])?;
+        Ok((format!("{XATTR_PREFIX}{name}"), buffer[..len].to_vec()))
     };
     names
         .split_terminator('\0')
         .filter(is_portable)
         .map(read)
         .collect()
+}
+
+fn encoded((key, value): (String, Vec<u8>)) -> (String, Vec<u8>) {
+    match value.contains(&b'\n') {
+        true => (
+            key.replacen(XATTR_PREFIX, BASE64_XATTR_PREFIX, 1),
+            STANDARD_NO_PAD.encode(value).into_bytes(),
+        ),
+        false => (key, value),
+    }
 }
 
 /// Writes the files below `top` as an archive, without sockets and devices. After an error, the
@@ -68,7 +76,7 @@ pub(super) fn pack(top: &Path, record: Option<Vec<u8>>, out: &mut dyn Write) -> 
     archive.follow_symlinks(false);
     let mut comment = record.map(|record| (COMMENT.to_owned(), record));
     let mut first_names: BTreeMap<(u64, u64), PathBuf> = BTreeMap::new();
-    let (mut pending, mut buffer) = (vec![PathBuf::from(".")], vec![0; XATTR_LEN_MAX]);
+    let mut pending = vec![PathBuf::from(".")];
     while let Some(name) = pending.pop() {
         let path = top.join(&name);
         let metadata = fs::symlink_metadata(&path)?;
@@ -77,7 +85,8 @@ pub(super) fn pack(top: &Path, record: Option<Vec<u8>>, out: &mut dyn Write) -> 
         if is_special || path == top.join(LOST_AND_FOUND) {
             continue;
         }
-        let mut extensions = xattrs(&path, &mut buffer)?;
+        let own = (!kind.is_symlink()).then(|| xattrs(&path)).transpose()?;
+        let mut extensions = Vec::from_iter(own.into_iter().flatten().map(encoded));
         extensions.extend(comment.take());
         archive.append_pax_extensions(
             extensions
@@ -104,17 +113,29 @@ pub(super) fn pack(top: &Path, record: Option<Vec<u8>>, out: &mut dyn Write) -> 
             first_names.entry(inode).or_insert(name);
         }
     }
-    archive.finish()
+    archive.finish()?;
+    archive.get_mut().flush()
 }
 
 /// The attributes of one file.
 #[derive(Debug)]
-struct ArchivedAttributes {
+pub(super) struct ArchivedAttributes {
     header: Header,
     extensions: PaxExtensions,
 }
 
 impl ArchivedAttributes {
+    /// Those in `stat`, and the extended ones of `path`.
+    pub(super) fn of(stat: &Stat, path: Option<&Path>) -> io::Result<Self> {
+        let mut header = Header::new_gnu();
+        header.set_uid(stat.st_uid.into());
+        header.set_gid(stat.st_gid.into());
+        header.set_mode(stat.st_mode);
+        header.set_mtime(u64::try_from(stat.st_mtime).unwrap_or_default());
+        let extensions = path.map(xattrs).transpose()?.unwrap_or_default();
+        Ok(Self { header, extensions })
+    }
+
     fn from_entry(entry: &mut Entry<'_, &mut dyn Read>) -> io::Result<Self> {
         let mut extensions = Vec::new();
         for extension in entry.pax_extensions()?.into_iter().flatten() {
@@ -136,7 +157,7 @@ impl ArchivedAttributes {
         Ok(Self { header, extensions })
     }
 
-    fn apply(&self, path: &Path) -> io::Result<()> {
+    pub(super) fn apply(&self, path: &Path) -> io::Result<()> {
         let (header, is_root) = (&self.header, geteuid().is_root());
         if is_root {
             let id = |id: u64| u32::try_from(id).map_err(io::Error::other);

@@ -9,10 +9,11 @@
 pub(super) mod shared;
 
 use std::collections::BTreeMap;
-use std::ffi::{CStr, CString};
+use std::ffi::{CStr, CString, OsStr};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -340,31 +341,45 @@ pub(super) fn walk(
     top: &Path,
     change: impl Fn(&OwnedFd, &Stat) -> io::Result<()>,
 ) -> io::Result<()> {
-    let visit = |parent: BorrowedFd<'_>, name: &CStr| -> io::Result<Option<(OwnedFd, Dir)>> {
-        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let file = match openat(parent, name, flags, Mode::empty()) {
-            // A running task has just deleted it.
-            Err(rustix::io::Errno::NOENT) => return Ok(None),
-            other => other?,
+    walk_with_paths(top, |file, stat, _| change(file, stat))
+}
+
+/// Like [`walk`], and also passes each path below `top`.
+pub(super) fn walk_with_paths(
+    top: &Path,
+    mut change: impl FnMut(&OwnedFd, &Stat, &Path) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut visit =
+        |parent: BorrowedFd<'_>, name: &CStr, path: &Path| -> io::Result<Option<(OwnedFd, Dir)>> {
+            let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+            let file = match openat(parent, name, flags, Mode::empty()) {
+                // A running task has just deleted it.
+                Err(rustix::io::Errno::NOENT) => return Ok(None),
+                other => other?,
+            };
+            let stat = fstat(&file)?;
+            change(&file, &stat, path)?;
+            if FileType::from_raw_mode(stat.st_mode) != FileType::Directory {
+                return Ok(None);
+            }
+            let entries = openat(&file, ".", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
+            Ok(Some((file, Dir::new(entries)?)))
         };
-        let stat = fstat(&file)?;
-        change(&file, &stat)?;
-        if FileType::from_raw_mode(stat.st_mode) != FileType::Directory {
-            return Ok(None);
-        }
-        let entries = openat(&file, ".", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
-        Ok(Some((file, Dir::new(entries)?)))
-    };
     let top = CString::new(top.as_os_str().as_encoded_bytes())?;
-    let mut open_directories = Vec::from_iter(visit(CWD, &top)?);
+    let mut path = PathBuf::new();
+    let mut open_directories = Vec::from_iter(visit(CWD, &top, &path)?);
     while let Some((directory, entries)) = open_directories.last_mut() {
         let Some(entry) = entries.next().transpose()? else {
             open_directories.pop();
+            path.pop();
             continue;
         };
         if ![c".", c".."].contains(&entry.file_name()) {
-            let below = visit(directory.as_fd(), entry.file_name())?;
-            open_directories.extend(below);
+            path.push(OsStr::from_bytes(entry.file_name().to_bytes()));
+            match visit(directory.as_fd(), entry.file_name(), &path)? {
+                Some(below) => open_directories.push(below),
+                None => _ = path.pop(),
+            }
         }
     }
     Ok(())

@@ -37,7 +37,7 @@ pub enum SealError {
 
 /// The seal file of a volume. Its name is a hash, because the volume's path can be too long for a
 /// file name.
-fn seal_path(work_dir: &Path, volume: &Path) -> PathBuf {
+pub(super) fn seal_path(work_dir: &Path, volume: &Path) -> PathBuf {
     let relative = volume.strip_prefix(work_dir).unwrap_or(volume);
     let relative: PathBuf = relative.components().collect();
     let hash = digest(&SHA256, relative.as_os_str().as_encoded_bytes());
@@ -78,11 +78,21 @@ pub(super) fn check_unsealed(work_dir: &Path, volume: &Path) -> Result<(), SealE
     }
 }
 
-/// Deletes the seal of a destroyed volume.
+/// Deletes the seal of a destroyed volume, and the time of its last backup.
 pub(super) fn delete_seal(work_dir: &Path, volume: &Path) -> io::Result<()> {
-    match fs::remove_file(seal_path(work_dir, volume)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        other => other,
+    let backup = super::volume_backups::record_path(work_dir, volume);
+    [backup, seal_path(work_dir, volume)]
+        .iter()
+        .try_for_each(|path| match fs::remove_file(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            other => other,
+        })
+}
+
+pub(super) fn require_complete(work_dir: &Path, volume: &Path) -> Result<(), SealError> {
+    match read_seal(work_dir, volume)? {
+        VolumeSeal::Incomplete => Err(SealError::Incomplete(volume.to_owned())),
+        _ => Ok(()),
     }
 }
 
@@ -91,17 +101,30 @@ pub(super) fn delete_seal(work_dir: &Path, volume: &Path) -> io::Result<()> {
 pub struct LockedVolume {
     pub work_dir: PathBuf,
     pub directory: PathBuf,
-    file: File,
+    /// `None` if the work directory is read-only, so that no task can start.
+    file: Option<File>,
 }
 
 impl LockedVolume {
     pub fn lock(work_dir: PathBuf, directory: PathBuf) -> Result<Self, SealError> {
-        fs::create_dir_all(work_dir.join(SEALS))?;
+        Self::lock_with(work_dir, directory, File::try_lock)
+    }
+
+    pub(super) fn lock_with(
+        work_dir: PathBuf,
+        directory: PathBuf,
+        lock: fn(&File) -> Result<(), TryLockError>,
+    ) -> Result<Self, SealError> {
         let mut options = File::options();
         options.write(true).create(true).truncate(false);
-        let file = options.open(seal_path(&work_dir, &directory))?;
-        file.try_lock()
-            .map_err(|error| lock_error(error, &directory))?;
+        let opened = fs::create_dir_all(work_dir.join(SEALS))
+            .and_then(|()| options.open(seal_path(&work_dir, &directory)));
+        let file = match opened {
+            Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => None,
+            other => Some(other?),
+        };
+        let locked = file.as_ref().map(lock).transpose();
+        locked.map_err(|error| lock_error(error, &directory))?;
         Ok(Self {
             work_dir,
             directory,
@@ -114,17 +137,14 @@ impl LockedVolume {
     }
 
     pub fn require_complete(&self) -> Result<(), SealError> {
-        match self.seal()? {
-            VolumeSeal::Incomplete => Err(SealError::Incomplete(self.directory.clone())),
-            _ => Ok(()),
-        }
+        require_complete(&self.work_dir, &self.directory)
     }
 
     pub fn set_seal(&self, seal: VolumeSeal) -> io::Result<()> {
+        let file = self.file.as_ref().ok_or(ErrorKind::ReadOnlyFilesystem)?;
         // A crash cannot leave a one-byte write half done.
-        self.file
-            .write_all_at(i32::from(seal).to_string().as_bytes(), 0)?;
-        self.file.sync_all()?;
+        file.write_all_at(i32::from(seal).to_string().as_bytes(), 0)?;
+        file.sync_all()?;
         File::open(self.work_dir.join(SEALS))?.sync_all()
     }
 }
@@ -132,6 +152,6 @@ impl LockedVolume {
 impl Drop for LockedVolume {
     fn drop(&mut self) {
         // A child process that is being started may have a copy of the descriptor.
-        let _closing_unlocks_too = self.file.unlock();
+        let _closing_unlocks_too = self.file.as_ref().map(File::unlock);
     }
 }

@@ -5,13 +5,17 @@ use std::fs::{self, DirEntry, File};
 use std::io::{self, BufRead, ErrorKind, Write};
 use std::path::Path;
 
+use allotment_files::internal::{FileMode, replace};
 use allotment_images::remove::remove_all;
 use allotment_proto::allot::VolumeSeal;
 use flate2::bufread::MultiGzDecoder;
 
+use super::destroyed_volumes::DestroyedVolume;
 use super::sandbox::volumes::{LOST_AND_FOUND, ensure_volume, remove};
+use super::volume_archive::{self, ArchivedAttributes};
+use super::volume_owner;
 use super::volume_seal::LockedVolume;
-use super::{volume_archive, volume_owner};
+use crate::spec::volumes::is_mount_root;
 
 /// Where an archive is unpacked. It is inside the volume, which may be a file system of its own.
 const STAGING: &str = ".allot-import";
@@ -22,7 +26,7 @@ const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// Why an import failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
-    #[error("the volume is not empty; pass --replace to delete its files")]
+    #[error("the volume is not empty; pass --replace to destroy its files")]
     NotEmpty,
     #[error(
         "cannot unpack the archive: {0:.300}; the volume is unchanged, and needs a complete tar or tar.gz archive"
@@ -52,13 +56,17 @@ fn contents(directory: &Path) -> io::Result<Vec<DirEntry>> {
     Ok(entries)
 }
 
+/// Writes a volume as a tar archive. It includes the owner record, with which another agent maps the
+/// files' owners to its own ids.
+pub(super) fn export(work_dir: &Path, volume: &Path, out: &mut dyn Write) -> io::Result<()> {
+    let record = fs::read(volume_owner::record_path(work_dir, volume));
+    volume_archive::pack(volume, record.ok(), out)
+}
+
 impl LockedVolume {
-    /// Writes the volume as a tar archive. It includes the owner record, with which another agent
-    /// maps the files' owners to its own ids.
+    /// Writes the volume as a tar archive.
     pub fn export(&self, out: &mut dyn Write) -> io::Result<()> {
-        let record = fs::read(volume_owner::record_path(&self.work_dir, &self.directory));
-        volume_archive::pack(&self.directory, record.ok(), out)?;
-        out.flush()
+        export(&self.work_dir, &self.directory, out)
     }
 
     /// Replaces the volume's files with those of a tar or tar.gz archive. Returns once they are
@@ -91,7 +99,7 @@ impl LockedVolume {
                 )));
             }
         };
-        contents(volume)?.iter().try_for_each(remove)?;
+        self.set_aside(&contents(volume)?, seal)?;
         for entry in contents(&staging)? {
             fs::rename(entry.path(), volume.join(entry.file_name()))?;
         }
@@ -102,14 +110,26 @@ impl LockedVolume {
         Ok(self.set_seal(VolumeSeal::None)?)
     }
 
+    /// Keeps the files that an import replaces as a destroyed volume, if they were complete.
+    fn set_aside(&self, replaced: &[DirEntry], seal: VolumeSeal) -> io::Result<()> {
+        if replaced.is_empty() || seal == VolumeSeal::Incomplete || is_mount_root(&self.directory) {
+            return replaced.iter().try_for_each(remove);
+        }
+        let kept = DestroyedVolume::announce(&self.work_dir, &self.directory)?.directory();
+        let top =
+            ArchivedAttributes::of(&rustix::fs::stat(&self.directory)?, Some(&self.directory))?;
+        fs::create_dir(&kept)?;
+        top.apply(&kept)?;
+        (replaced.iter()).try_for_each(|it| fs::rename(it.path(), kept.join(it.file_name())))
+    }
+
     fn set_owner_record(&self, record: Option<&[u8]>) -> io::Result<()> {
         let Some(record) = record else {
             return volume_owner::delete_record(&self.work_dir, &self.directory);
         };
         let path = volume_owner::record_path(&self.work_dir, &self.directory);
         path.parent().map(fs::create_dir_all).transpose()?;
-        fs::write(&path, record)?;
-        File::open(path)?.sync_all()
+        replace(&path, record, FileMode::Umask)
     }
 }
 
@@ -118,6 +138,7 @@ mod tests {
     use std::process::Command;
 
     use super::super::volume_seal::{SealError, check_unsealed};
+    use super::super::volume_snapshot::VolumeSnapshot;
     use super::*;
 
     fn sh(directory: &Path, script: &str) -> Vec<u8> {
@@ -163,10 +184,21 @@ mod tests {
         let by_tar = volume(work.path(), "tar", "tar -xpf ../../ours.tar");
         assert_eq!(described(&by_tar.directory), expected);
         let copy = volume(work.path(), "copy", "touch old");
-        for archive in [sh(&source.directory, "tar -Scz ."), ours] {
+        let (caller, mut live) = (std::sync::Arc::new(()), Vec::new());
+        let (volumes, caller) = (
+            vec![source.directory.clone()],
+            std::sync::Arc::downgrade(&caller),
+        );
+        let mut snapshot = VolumeSnapshot::begin(work.path(), volumes, caller).unwrap();
+        snapshot.complete(&[].into(), None).unwrap();
+        snapshot.export(0, &mut live).unwrap();
+        assert!(live.len() < 1 << 20, "holes are copied");
+        for archive in [sh(&source.directory, "tar -Scz ."), ours, live] {
             copy.import(&mut &archive[..], true).unwrap();
             assert_eq!(described(&copy.directory), expected);
         }
+        let replaced = DestroyedVolume::list(work.path());
+        assert!(replaced[0].directory().join("old").exists());
         let record = volume_owner::record_path(work.path(), &copy.directory);
         assert_eq!(fs::read(record).unwrap(), b"{}");
         let mut copied = [1; 10];

@@ -36,7 +36,9 @@ impl AgentCore {
         tokenless.map(describe).collect()
     }
 
-    fn custom_executors(&self) -> impl Iterator<Item = (&AgentExecutor, &CustomExecutorState)> {
+    pub(in super::super) fn custom_executors(
+        &self,
+    ) -> impl Iterator<Item = (&AgentExecutor, &CustomExecutorState)> {
         self.executors.values().filter_map(|e| match &e.kind {
             AgentExecutorKind::Custom(custom) => Some((e, &**custom)),
             AgentExecutorKind::Default => None,

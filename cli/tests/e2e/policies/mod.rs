@@ -54,12 +54,16 @@ fn deployment_settings_act_as_they_did_under_swarm() {
     compare_with_docker("swarm.py", &[]);
 }
 
-/// The other lives meet the differences in volumes that `docs/reference/compose.md` lists.
 #[test]
 #[ignore = "needs root, python3, busybox and docker-registry"]
 fn containers_and_their_data_live_as_they_did_under_compose() {
-    let seeds = [1, 2, 3, 7, 8, 12, 15, 16, 28, 30, 31, 32];
-    compare_with_docker("lives.py", &seeds.map(|it| format!("life{it}")));
+    compare_with_docker("lives.py", &[]);
+}
+
+#[test]
+#[ignore = "needs root, python3, busybox, docker-registry and e2fsprogs"]
+fn volumes_are_exported_in_use_restored_and_rescued() {
+    compare_with_docker("backups.py", &[]);
 }
 
 fn compare_with_docker(script: &str, cases: &[String]) {

@@ -119,8 +119,7 @@ fn postgresql_keeps_its_commits_through_edits_a_drain_a_move_and_a_reboot() {
 
     let notes = ledger.import("COMPOSE_PROFILES=backup", data);
     assert!(
-        notes.contains("with the data that /shop/db has")
-            && notes.contains("no longer mounts the persistent volume dumps"),
+        notes.contains("no longer mounts the volume shop_dumps"),
         "{notes}"
     );
     ledger.assert_complete("adding a backup service");

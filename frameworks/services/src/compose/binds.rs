@@ -176,10 +176,7 @@ pub(super) fn attach(
                         is_read_only,
                         ..
                     } = bind;
-                    service
-                        .written_volumes
-                        .extend((!is_read_only).then(|| name.clone()));
-                    service.mount_volume(
+                    service.mount_named(
                         &name,
                         &VolumeMount {
                             volume: None,

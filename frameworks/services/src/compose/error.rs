@@ -93,6 +93,22 @@ pub enum ComposeError {
     NestedBinds { outer: PathBuf, inner: PathBuf },
 }
 
+/// Why a Compose file cannot be imported into a cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum ClusterImportError {
+    #[error(transparent)]
+    File(#[from] ComposeError),
+    #[error(
+        "services.{service} would start without the files of {data}, because {cause}; {fix}, or pass --force to give it an empty directory"
+    )]
+    DataUnavailable {
+        service: String,
+        data: String,
+        cause: String,
+        fix: String,
+    },
+}
+
 /// Why the source of a mount, secret or config is unusable.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]

@@ -9,7 +9,8 @@
 //! - `service`: one service as an app.
 //! - `command`, `deploy`, `options`, `names`, `network`, `mounts`, `resources`, `health`: the parts of a
 //!   service.
-//! - `volumes`: the kind of each volume. `binds`: relative bind mounts that no agent allows.
+//! - `volumes`: named and anonymous volumes. `binds`: relative bind mounts that no agent allows.
+//!   `hosts`: the agents that have the data.
 //! - `defaults`: what a missing key means. `hazards`: replacements that could not start.
 //! - `templates`: Swarm's templates.
 //!
@@ -20,10 +21,11 @@ mod command;
 mod defaults;
 mod deploy;
 mod dotenv;
-mod error;
+pub(crate) mod error;
 mod fields;
 mod hazards;
 mod health;
+mod hosts;
 mod mounts;
 mod names;
 mod network;
@@ -44,6 +46,7 @@ use serde_json::{Value, json};
 use serde_yaml_ng::Value as Yaml;
 
 use crate::core::json::BODY_LEN_MAX;
+use error::ClusterImportError;
 use fields::{ComposeMapping, ComposeWarnings};
 use variables::ComposeVariables;
 
@@ -107,9 +110,27 @@ pub fn import_into(
     context: &ComposeContext<'_>,
     present: &GroupStorage,
 ) -> Result<Imported, ComposeError> {
+    convert(bytes, context, present).map_err(|error| match error {
+        ClusterImportError::File(error) => error,
+        ClusterImportError::DataUnavailable {
+            service, data, fix, ..
+        } => ComposeError::InvalidValue {
+            key: format!("services.{service}.volumes"),
+            value: Box::new(data.into()),
+            expected: format!("data that an agent has: {fix}"),
+        },
+    })
+}
+
+pub(crate) fn convert(
+    bytes: &[u8],
+    context: &ComposeContext<'_>,
+    present: &GroupStorage,
+) -> Result<Imported, ClusterImportError> {
     let notes = ComposeWarnings::default();
     let mut file = parse(bytes)?;
-    let mut variables = dotenv::project_variables(context.directory, &context.variables, &notes)?;
+    let mut variables = dotenv::project_variables(context.directory, &context.variables, &notes)
+        .map_err(ComposeError::from)?;
     let name = project_name(file["name"].take(), context, &variables, &notes)?;
     variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
     variables::interpolate_value(&mut file, "", &variables, &notes)?;
@@ -145,7 +166,8 @@ pub fn import_into(
                 service: name.clone(),
                 other: other.name,
                 app: label(&name),
-            });
+            }
+            .into());
         }
     }
     for step in Vec::from_iter(apps.values().flat_map(|it| it.awaited_steps.clone())) {
@@ -162,6 +184,7 @@ pub fn import_into(
         hazards::check(app, &project)?;
         templates::expand(app, &project, &notes);
     }
+    hosts::place(&mut apps, &project, &notes)?;
     let secrets = apps.iter().flat_map(|app| app.secrets.clone()).collect();
     let apps: Vec<Value> = apps
         .into_iter()

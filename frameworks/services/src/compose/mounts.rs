@@ -104,7 +104,7 @@ fn device(mut options: ComposeMapping<'_>, has_data: bool) -> Result<Option<Stri
             return Ok(Some(path));
         }
         (Some(kind), Some(_)) if kind != "tmpfs" => {
-            let expected = "a bind mount instead: mount it on the agents, and allow that path with `allot agent --host-path-volumes`";
+            let expected = "a bind mount instead: mount it on the agents, and allow that path with `allot agent --host-path-volumes PATH --attributes allot.shared_paths:PATH`";
             return Err(options.invalid("type", &kind.into(), expected));
         }
         _ => "is ignored; the volume is a directory on the agent's disk",
@@ -114,6 +114,11 @@ fn device(mut options: ComposeMapping<'_>, has_data: bool) -> Result<Option<Stri
 }
 
 impl ComposeStorage {
+    pub(super) fn is_external(&self, source: &LocalSource) -> bool {
+        let mut all = self.volumes.values();
+        all.any(|it| it.is_external && source.volume_name() == Some(&it.name))
+    }
+
     pub(super) fn declared(
         top: &mut ComposeMapping<'_>,
         group: &str,

@@ -34,8 +34,8 @@ pub(super) struct ComposeService {
     pub(super) volume_mounts: Vec<VolumeMount>,
     /// These are among `volumes`, unless no agent allows them.
     pub(super) binds: Vec<BindMount>,
-    /// The named volumes on the agent to which it writes.
-    pub(super) written_volumes: BTreeSet<String>,
+    /// Its named volumes, and whether it writes to each.
+    pub(super) named_volumes: BTreeMap<String, bool>,
     /// The items of the label [`DATA_ADOPT`].
     pub(super) adoptions: Vec<String>,
     /// The values of its secrets, by path.
@@ -67,19 +67,29 @@ impl ComposeService {
             .unwrap_or_default()
     }
 
-    /// The host paths and named volumes to which it writes.
+    /// The host paths that may have data and the named volumes, and whether it writes to each.
+    fn sources(&self) -> impl Iterator<Item = (LocalSource, bool)> {
+        let paths = self.volumes.iter().filter_map(|it| {
+            let path = Some(PathBuf::from(it["hostPath"].as_str()?))
+                .filter(|it| data::may_hold_data(it))?;
+            Some((LocalSource::HostPath(path), it["mode"] == "RW"))
+        });
+        let named = self.named_volumes.iter();
+        paths.chain(
+            named.map(|(name, is_written)| (LocalSource::NamedVolume(name.clone()), *is_written)),
+        )
+    }
+
     pub(super) fn written_sources(&self) -> impl Iterator<Item = LocalSource> {
-        let paths = self.volumes.iter().filter(|it| it["mode"] == "RW");
-        let paths = paths.filter_map(|it| Some(PathBuf::from(it["hostPath"].as_str()?)));
-        let named = self
-            .written_volumes
-            .iter()
-            .cloned()
-            .map(LocalSource::NamedVolume);
-        (paths
-            .filter(|it| data::may_hold_data(it))
-            .map(LocalSource::HostPath))
-        .chain(named)
+        self.sources().filter(|it| it.1).map(|it| it.0)
+    }
+
+    /// Without those whose names have templates, and none if its data is disposable.
+    pub(super) fn mounted_sources(&self) -> impl Iterator<Item = LocalSource> {
+        let is_kept = self.label(DATA) != Some("disposable");
+        self.sources()
+            .map(|it| it.0)
+            .filter(move |it| is_kept && !it.to_string().contains("{{"))
     }
 
     /// Mounts a value of the cluster's secret store as a file.

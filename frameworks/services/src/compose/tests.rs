@@ -188,8 +188,7 @@ volumes: {data: }",
         json!([db["mem"], db["resourceLimits"]]),
         json!([256.0, {"mem": 1024.0}])
     );
-    assert_eq!(db["container"]["volumes"][0]["persistent"]["size"], 1024);
-    let filled = json!({"key": "volume", "value": "data:/data"});
+    let filled = json!({"key": "volume", "value": format!("{}_data:/data", &imported.group["id"].as_str().unwrap()[1..])});
     let parameters = db["container"]["docker"]["parameters"].as_array();
     assert!(parameters.unwrap().contains(&filled), "{db}");
     assert_eq!(

@@ -1,8 +1,8 @@
-//! Chooses the kind of each volume, so that existing data stays in use.
+//! Named and anonymous volumes.
 //!
-//! A volume of one service is a persistent volume, which reserves disk for each instance. Apps cannot
-//! share those, so any other is a named volume on the agent. A persistent volume can become a named
-//! one, which it then stays.
+//! A volume with a name is a named volume. Releases up to 0.3.0 made a persistent volume of one that
+//! had a single service, and the named volume adopts its data. An anonymous volume ends with its
+//! service, so it is a persistent one.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use super::fields::ComposeWarnings;
 use super::mounts::{self, ComposeVolume, VolumeMount};
 use super::service::ComposeService;
 use super::{Project, label};
-use crate::core::data::LocalSource;
+use crate::core::data::{EXCLUSIVE, LocalSource};
 use crate::core::options::{DATA, UPDATE_PREFIX};
 use crate::core::storage::{AppStorage, ImageLookup};
 
@@ -28,8 +28,13 @@ impl ComposeService {
             .push(json!({ "containerPath": directory, "mode": "RW", "persistent": persistent }));
     }
 
+    pub(super) fn mount_named(&mut self, name: &str, mount: &VolumeMount) {
+        *self.named_volumes.entry(name.to_owned()).or_default() |= !mount.is_read_only;
+        self.mount_volume(name, mount);
+    }
+
     /// The parameter mounts the persistent volume of that name, if there is one.
-    pub(super) fn mount_volume(&mut self, name: &str, mount: &VolumeMount) {
+    fn mount_volume(&mut self, name: &str, mount: &VolumeMount) {
         let options = match (mount.is_read_only, mount.no_copy) {
             (false, false) => "",
             (true, false) => ":ro",
@@ -139,73 +144,91 @@ fn anonymous_name(target: &str) -> String {
 
 fn attach_named(
     (key, volume): (&str, &ComposeVolume),
-    users: Vec<&mut ComposeService>,
+    mut users: Vec<&mut ComposeService>,
     project: &Project<'_>,
     notes: &ComposeWarnings,
 ) {
     let (directory, present) = (label(key), project.present);
     // An external volume has its own data, unless it is the one that Compose would have made.
     let is_own = !volume.is_external || volume.name == format!("{}_{key}", project.name);
-    let holders = present
-        .apps
-        .iter()
-        .filter(|(_, it)| is_own && it.persistent.contains(&directory));
+    let has_it = |app: &AppStorage| {
+        app.persistent.contains(&directory)
+            && app
+                .adopted
+                .get(&directory)
+                .is_none_or(|it| *it == volume.name)
+    };
+    let holders = present.apps.iter().filter(|(_, it)| is_own && has_it(it));
     let is_user = |app: &str| users.iter().any(|it| label(&it.name) == app);
-    let holder = holders.map(|(app, _)| app).min_by_key(|app| !is_user(app));
+    let holder = holders.min_by_key(|(app, _)| !is_user(app));
     let was_named = present
         .used
         .contains(&LocalSource::NamedVolume(volume.name.clone()));
-    let is_on_agent = volume.is_external
-        || was_named
-        || users.len() > 1
-        || users.iter().any(|it| it.is_global())
-        || holder.is_some_and(|app| !is_user(app));
+    if let ([user], Some((app, storage))) = (&mut users[..], holder)
+        && label(&user.name) == *app
+        && storage.duplicated.contains(&directory)
+        && !was_named
+    {
+        notes.add(format!(
+            "volumes.{key} stays a persistent volume for each instance, which `allot app rm` destroys, because \
+             two of them have their own data on one agent; move one with `allot volume move`"
+        ));
+        user.add_persistent(&directory);
+        return (user.take_mounts(Some(key)).iter())
+            .for_each(|it| user.mount_volume(&directory, it));
+    }
+    if let [user] = &mut users[..] {
+        spread_under_swarm(user, project);
+    }
     let hosts = BTreeSet::from_iter(users.iter().map(|it| &it.host));
     // The framework keeps services together unless something else places them.
-    let is_placed = |it: &&mut ComposeService| {
-        it.is_global() || it.asks_for_overlap() || it.app["constraints"].is_array()
-    };
-    let may_be_apart = volume.is_external || users.iter().any(is_placed);
-    if !is_on_agent {
+    let is_placed =
+        |it: &&mut ComposeService| it.asks_for_overlap() || it.app["constraints"].is_array();
+    let has_replicas = |it: &&mut ComposeService| it.app["instances"].as_u64() > Some(1);
+    let are_several = users.len() > 1 || users.iter().any(has_replicas);
+    let may_be_apart = users
+        .iter()
+        .any(|it| it.is_global() || (are_several && is_placed(it)));
+    if may_be_apart && (hosts.len() > 1 || hosts.contains(&None)) {
         notes.add(format!(
-            "volumes.{key} becomes a persistent volume of {VOLUME_MIB} MiB for each instance"
-        ));
-    } else if may_be_apart && (hosts.len() > 1 || hosts.contains(&None)) {
-        notes.add(format!(
-            "volumes.{key} is a separate directory on each agent; to share and keep its data, give \
-             its services the same `node.hostname == NAME` in deploy.placement.constraints"
+            "volumes.{key} is a separate directory on each agent, which the instances there share; to give \
+             all the same data, add the same `node.hostname == NAME` to their deploy.placement.constraints"
         ));
     }
-    let adopted = holder
-        .filter(|_| is_on_agent)
-        .map(|app| format!("{}/{app}", project.group));
-    if let Some(app) = adopted.as_ref().filter(|_| !was_named) {
+    let holder = holder.map(|(app, _)| (app, format!("{}/{app}", project.group)));
+    if let Some((_, app)) = holder.as_ref().filter(|_| !was_named) {
         notes.add(format!(
             "volumes.{key} becomes the named volume {}, with the data that {app} has in it",
             volume.name
         ));
     }
     for user in users {
-        user.adoptions.extend(
-            adopted
-                .iter()
-                .map(|app| format!("{}={app}:{directory}", volume.name)),
-        );
-        if !is_on_agent {
-            user.add_persistent(&directory);
+        if let Some((name, app)) = &holder {
+            user.adoptions
+                .push(format!("{}={app}:{directory}", volume.name));
+            if **name == label(&user.name) && user.asks_for_overlap() && user.label(DATA).is_none()
+            {
+                notes.add(format!(
+                    "services.{} still stops before its replacement starts, because volumes.{key} has had \
+                     one writer so far; if it allows two, add the label {DATA}=concurrent",
+                    user.name
+                ));
+                user.default_label(DATA, EXCLUSIVE);
+            }
         }
         for mount in user.take_mounts(Some(key)) {
-            user.written_volumes
-                .extend((is_on_agent && !mount.is_read_only).then(|| volume.name.clone()));
-            user.mount_volume(
-                if is_on_agent {
-                    &volume.name
-                } else {
-                    &directory
-                },
-                &mount,
-            );
+            user.mount_named(&volume.name, &mount);
         }
+    }
+}
+
+/// Compose runs all replicas beside one volume, and Swarm spreads them. Any constraint says so.
+fn spread_under_swarm(service: &mut ComposeService, project: &Project<'_>) {
+    if project.dialect == Dialect::Swarm
+        && service.app["instances"].as_u64() > Some(1)
+        && !service.app["constraints"].is_array()
+    {
+        service.app["constraints"] = json!([["hostname", "LIKE", ".+"]]);
     }
 }
 
@@ -238,9 +261,14 @@ fn keep_anonymous(
         return Ok(());
     }
     // An earlier import of the same image has left the files at this path in the task's sandbox.
+    let is_of_image = matches!(
+        project.present.images.get(service.image()),
+        Some(ImageLookup::Found { volumes, .. }) if volumes.contains(&mount.target)
+    );
     let is_in_use = |it: &AppStorage| {
         it.anonymous.contains(&mount.target)
-            || !it.mounts.contains_key(&mount.target)
+            || is_of_image
+                && !it.mounts.contains_key(&mount.target)
                 && repository(&it.image) == repository(service.image())
     };
     if !project.present.is_forced && present.is_some_and(|it| it.has_tasks && is_in_use(it)) {
@@ -283,7 +311,7 @@ pub(super) fn check_renamed(
     for (name, orphan) in orphans {
         let app = format!("{}/{name}", project.group);
         let is_successor = |it: &&ComposeService| {
-            let adopts = !it.written_volumes.is_empty()
+            let adopts = it.named_volumes.values().any(|is_written| *is_written)
                 && it
                     .adoptions
                     .iter()

@@ -46,7 +46,8 @@ pub use deployments::{backoff, dependencies, deployment, instance, resident, rol
 use deployments::{change, rebalance, rollback};
 pub use health::check;
 use health::probes;
-use placement::{concentration, disks, launch, locations, offers, task_labels, waiting};
+pub(crate) use placement::locations;
+use placement::{concentration, disks, launch, offers, task_labels, waiting};
 pub use placement::{container_info, funnel, place, ports, spread};
 pub use policies::status::STATUS_FIELD;
 pub use policies::{autoscale, stale};
@@ -397,6 +398,8 @@ pub struct ServicesCore {
     deployments: BTreeMap<u64, Deployment>,
     /// Set while the current request is a dry run.
     dry_run: Option<DryRunDetail>,
+    /// During a request, the data that it destroys or leaves behind.
+    data_warnings: Option<Vec<response::Warning>>,
     /// The caller of the current request, on a secured cluster.
     caller: Option<allotment_framework_sdk::security::Caller>,
     /// Apps that wait for their dependencies to be deployed.
@@ -466,6 +469,7 @@ impl ServicesCore {
             groups: BTreeMap::new(),
             deployments: BTreeMap::new(),
             dry_run: None,
+            data_warnings: None,
             caller: None,
             held_apps: BTreeMap::new(),
             left_to_global_apps: BTreeSet::new(),

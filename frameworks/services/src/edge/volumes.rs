@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_framework_sdk::runtime::volumes::{VolumeClaims, VolumeRequest};
+use allotment_framework_sdk::runtime::volumes::{VolumeClaim, VolumeClaims, VolumeRequest};
 use allotment_framework_sdk::runtime::{Failure, Leader};
-use allotment_framework_sdk::security::{AuthContext, Caller, Object, Right};
+use allotment_framework_sdk::security::{AuthContext, Caller, Object, Right, accounts};
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
@@ -12,6 +12,7 @@ use axum::{Extension, Json};
 use super::ServicesEdge;
 use super::http::ServicesProcessState;
 use crate::core::id::GroupId;
+use crate::core::locations::NamedVolumeCopy;
 use crate::core::response::ServicesResponse;
 use crate::core::storage::{GroupStorage, ImageLookup};
 use crate::core::{ServicesCore, denied_response};
@@ -20,8 +21,29 @@ pub(super) async fn list(
     leader: Leader<ServicesEdge>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<VolumeClaims>, Failure> {
-    let all = leader.handle.inspect(ServicesCore::volume_claims).await?;
+    let claims = |core: &ServicesCore| (core.volume_claims(), core.named_volume_claims());
+    let (mut all, named) = leader.handle.inspect(claims).await?;
+    let named =
+        tokio::task::spawn_blocking(|| Vec::from_iter(named.into_iter().filter_map(with_uid)));
+    all.claims.extend(named.await.unwrap_or_default());
     Ok(Json(all.visible_to(&caller)))
+}
+
+/// Gives the claim of a named volume the id that agents use. All machines have the same accounts.
+fn with_uid(mut claim: VolumeClaim) -> Option<VolumeClaim> {
+    let user = NamedVolumeCopy::parse(&claim.instance)?
+        .host_user?
+        .split(':')
+        .next()?;
+    let uid_of = |name: &str| Some(accounts::by_name(name).ok()??.uid);
+    let of_image = || uid_of(&format!("{}_{user}", accounts::DYNAMIC_PREFIX));
+    let uid = user
+        .parse()
+        .ok()
+        .or_else(|| uid_of(user))
+        .or_else(of_image)?;
+    claim.id = format!("{uid}/{}", claim.id);
+    Some(claim)
 }
 
 pub(super) async fn change(
@@ -45,7 +67,7 @@ pub(super) async fn of_group(
     Ok(Json(
         leader
             .handle
-            .inspect(move |core| core.group_storage(&group))
+            .inspect(move |core| core.group_storage_for(&group, Some(&caller)))
             .await?,
     ))
 }

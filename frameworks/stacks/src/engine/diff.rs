@@ -159,9 +159,14 @@ fn volumes(app: &Value) -> impl Iterator<Item = (&Value, &Value)> {
     all.filter_map(|it| Some((&it["containerPath"], it.get("persistent")?)))
 }
 
-/// Whether deleting an app would destroy volumes, also ones that it no longer mounts.
-pub(super) fn has_volumes(live: &Value) -> bool {
-    volumes(live).next().is_some() || live[STATUS_FIELD]["keptVolumes"].is_array()
+/// The paths of the volumes that deleting an app would destroy, also ones that it no longer mounts.
+pub(super) fn volume_names(live: &Value) -> String {
+    let kept = live[STATUS_FIELD]["keptVolumes"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let paths = volumes(live).map(|(path, _)| path).chain(kept);
+    Vec::from_iter(paths.filter_map(Value::as_str)).join(", ")
 }
 
 /// Whether only a new app can have the `wanted` volumes. One that is left out is kept, unless the user

@@ -195,6 +195,12 @@ pub fn plan(
     plan
 }
 
+fn destruction_detail(volumes: &str) -> String {
+    format!(
+        "its persistent volumes are destroyed ({volumes}); `allot volume list --destroyed` shows the copies that agents keep"
+    )
+}
+
 impl StackPlanner<'_> {
     fn step(&self, action: StackPlanAction, resource: &Resource, detail: &str) -> StackPlanStep {
         let Resource { id, kind, name, .. } = resource;
@@ -445,7 +451,7 @@ impl StackPlanner<'_> {
             );
             return StackPlanStep {
                 action: StackPlanAction::Replace,
-                detail: "its persistent volumes are destroyed".to_owned(),
+                detail: destruction_detail(&diff::volume_names(&live.spec)),
                 ..step
             };
         }
@@ -477,9 +483,11 @@ impl StackPlanner<'_> {
     ) -> Option<StackPlanStep> {
         let (resource, all) = (&record.resource, self.live);
         let live = all.resources.get(&resource.key());
-        let has_volumes = live.is_some_and(|it| {
-            resource.kind == StackResourceKind::App && diff::has_volumes(&it.spec)
-        });
+        let app = live.filter(|_| resource.kind == StackResourceKind::App);
+        let volumes = app
+            .map(|it| diff::volume_names(&it.spec))
+            .unwrap_or_default();
+        let (has_volumes, destruction) = (!volumes.is_empty(), destruction_detail(&volumes));
         let is_kept = record.phase == StackResourcePhase::Kept;
         let outside = guard::outside(&self.state.name, resource);
         let (action, work, detail) = match live {
@@ -530,7 +538,7 @@ impl StackPlanner<'_> {
             Some(_) if has_volumes && self.options.delete_volumes => (
                 StackPlanAction::Delete,
                 StackPlanWork::Remove,
-                "its persistent volumes are destroyed",
+                destruction.as_str(),
             ),
             Some(_) if has_volumes => (
                 StackPlanAction::Keep,

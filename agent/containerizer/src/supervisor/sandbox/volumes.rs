@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use allotment_images::remove::remove_all;
 use nix::unistd::{getegid, geteuid};
 
+use super::super::destroyed_volumes::DestroyedVolume;
 use super::super::{permissions, volume_owner, volume_seal};
 use crate::spec::volumes::is_mount_root;
 
@@ -55,10 +56,25 @@ pub(in super::super) fn ensure_volume(work_dir: &Path, volume: &Path) -> io::Res
 }
 
 /// Destroys a volume. Unless it is a MOUNT disk, it is renamed first, so that a later volume of
-/// that name never sees its files even if the deletion fails.
+/// that name never sees its files, and complete files are kept for a while.
 pub fn destroy_volume(work_dir: &Path, directory: &str) -> io::Result<()> {
+    let volume = work_dir.join(directory);
+    let has_files = fs::read_dir(&volume).is_ok_and(|mut it| it.next().is_some());
+    let is_complete = volume_seal::require_complete(work_dir, &volume).is_ok();
+    if has_files && is_complete && !volume.is_symlink() && !is_mount_root(&volume) {
+        match DestroyedVolume::announce(work_dir, &volume) {
+            Ok(kept) => fs::rename(&volume, kept.directory())?,
+            Err(error) if error.kind() == ErrorKind::StorageFull => {
+                tracing::warn!(
+                    directory,
+                    "a destroyed volume is not kept, because the disk is full"
+                );
+            }
+            Err(error) => return Err(error),
+        }
+    }
     delete_files(work_dir, directory)?;
-    volume_seal::delete_seal(work_dir, &work_dir.join(directory))
+    volume_seal::delete_seal(work_dir, &volume)
 }
 
 fn delete_files(work_dir: &Path, directory: &str) -> io::Result<()> {

@@ -6,7 +6,8 @@
 use allotment_framework_sdk::security::{Caller, Denied, Object, Right, teams};
 
 use crate::core::app::AppDefinition;
-use crate::core::options::DATA_ADOPT;
+use crate::core::id::GroupId;
+use crate::core::options::{DATA_ABANDON, DATA_ADOPT};
 use crate::core::response::ServicesResponse;
 use crate::core::{ServicesCore, names, secret};
 
@@ -91,20 +92,21 @@ impl ServicesCore {
         current: Option<&AppDefinition>,
     ) -> Result<(), ServicesResponse> {
         app.host_user = current.and_then(|current| current.host_user.clone());
-        let Some(caller) = &self.caller else {
-            return Ok(());
-        };
         // Scaling keeps a definition that was already authorized.
         let adopts_as =
             |it: &AppDefinition| it.labels.get(DATA_ADOPT) == app.labels.get(DATA_ADOPT);
         if current.is_some_and(|current| app.same_config(current) && adopts_as(current)) {
             return Ok(());
         }
+        let Some(caller) = &self.caller else {
+            return self.choose_host_user_of_volumes(app);
+        };
         check_neighbours(caller, app).map_err(|error| denied_response(caller, &error))?;
         check_secrets(caller, app).map_err(|error| denied_response(caller, &error))?;
         check_aliases(caller, app).map_err(|error| denied_response(caller, &error))?;
         let keeps_users = current.is_some_and(|current| users(current) == users(app));
-        let mut needs_team = keeps_users && app.host_user.is_some();
+        let team = teams::account(app.id.as_str());
+        let mut needs_team = keeps_users && app.host_user.as_ref() == Some(&team);
         for (user, has_image) in users(app) {
             match (caller.may_run_as(user.unwrap_or(&self.settings.user)), user) {
                 (Ok(()), _) => {}
@@ -112,8 +114,65 @@ impl ServicesCore {
                 (Err(_), _) => needs_team = true,
             }
         }
-        app.host_user = needs_team.then(|| teams::account(app.id.as_str()));
+        app.host_user = needs_team.then_some(team);
+        self.choose_host_user_of_volumes(app)
+    }
+
+    /// Agents store named volumes by host user. So an image that mounts one keeps its host user,
+    /// whoever changes it, and whichever `user` it gets.
+    fn choose_host_user_of_volumes(&self, app: &mut AppDefinition) -> Result<(), ServicesResponse> {
+        if app.image().is_none() || app.all_sources().all(|it| it.volume_name().is_none()) {
+            return Ok(());
+        }
+        let natural = self.host_user_of(app);
+        let chosen = self
+            .host_user_of_data(app)
+            .unwrap_or_else(|| natural.clone());
+        if let Some(caller) = self.caller.as_ref().filter(|_| chosen != natural) {
+            caller.may_run_as(&chosen).map_err(|error| {
+                let reason = format!(
+                    "the named volumes of {} belong to the host user {chosen}, and {error}; ask someone who has it, \
+                     or start with empty ones by listing their hosts in the label {DATA_ABANDON}",
+                    app.id
+                );
+                denied_response(caller, &Denied::because(reason))
+            })?;
+        }
+        app.host_user = Some(chosen);
         Ok(())
+    }
+
+    pub(in crate::core) fn host_account_policy(&self, enforces_role: bool) -> HostAccountPolicy {
+        match self.settings.is_secured {
+            true if enforces_role => HostAccountPolicy::Team,
+            false if self.settings.user == "root" => HostAccountPolicy::Root,
+            true | false => HostAccountPolicy::Named,
+        }
+    }
+
+    /// The host user of an app's first task.
+    pub(in crate::core) fn host_user_of(&self, app: &AppDefinition) -> String {
+        let policy = self.host_account_policy(self.enforces_role(&app.id));
+        let user = users(app).into_iter().next().unwrap_or_default();
+        let account = host_user(app, user, policy);
+        account.unwrap_or_else(|| user.0.unwrap_or(&self.settings.user).to_owned())
+    }
+
+    /// The host user of a new app in this group that names no user.
+    pub(in crate::core) fn host_user_for(
+        &self,
+        group: &GroupId,
+        caller: Option<&Caller>,
+    ) -> String {
+        let is_enforced = group
+            .ancestors()
+            .filter_map(|it| self.groups.get(&it))
+            .any(|it| it.enforce_role);
+        let is_denied = caller.is_some_and(|it| it.may_run_as(&self.settings.user).is_err());
+        match is_denied || self.host_account_policy(is_enforced) == HostAccountPolicy::Team {
+            true => teams::account(group.as_str()),
+            false => self.settings.user.clone(),
+        }
     }
 }
 

@@ -67,13 +67,13 @@ impl ServicesResponse {
         self
     }
 
-    /// Adds warnings to the result of a dry run, which a deployment returns as its error.
+    /// Adds warnings to a successful response, or to the result of a dry run, which a deployment
+    /// returns as its error.
     #[must_use]
-    pub(in crate::core) fn and_dry_run_warnings(mut self, warnings: &[Warning]) -> Self {
-        if let Some(body) = self
-            .body
-            .as_mut()
-            .filter(|_| self.status == 200 && !warnings.is_empty())
+    pub(in crate::core) fn and_earlier_warnings(mut self, warnings: &[Warning]) -> Self {
+        if (200..=202).contains(&self.status)
+            && !warnings.is_empty()
+            && let body @ Value::Object(_) = self.body.get_or_insert_with(|| json!({}))
         {
             let later = body["warnings"].as_array().into_iter().flatten().cloned();
             body["warnings"] = warnings.iter().map(|it| json!(it)).chain(later).collect();

@@ -1,8 +1,9 @@
 //! `GET /v1/storage/GROUP`: what an import must know to leave the group's data where it is.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use allotment_framework_sdk::security::Caller;
 use allotment_images::host_access::{self, HostAccess};
 use allotment_images::run_options::VolumeSource;
 use allotment_types::Role;
@@ -13,8 +14,8 @@ use crate::core::ServicesCore;
 use crate::core::app::AppDefinition;
 use crate::core::constraint::ConstraintFields;
 use crate::core::container::AppVolume;
-use crate::core::data::{LocalSource, MOUNT_PARAMETERS};
-use crate::core::id::GroupId;
+use crate::core::data::{self, LocalSource, MOUNT_PARAMETERS};
+use crate::core::id::{AppId, GroupId};
 use crate::core::options::RESTART_ENDED;
 
 /// The data of a group's apps, and what the cluster allows. Its JSON may change between releases.
@@ -30,9 +31,50 @@ pub struct GroupStorage {
     pub(crate) allowed_paths: Option<BTreeSet<PathBuf>>,
     /// New apps get a role, for which persistent volumes can be reserved.
     pub(crate) has_role: bool,
-    /// The import adds these two: the answer of `/v1/images`, and whether it has `--force`.
+    /// Where the apps, also deleted ones, have had data.
+    pub(crate) places: BTreeMap<String, AppPlace>,
+    /// The host paths that some agent declares as shared.
+    pub(crate) shared_paths: BTreeSet<PathBuf>,
+    /// The host user of the team's named volumes. A framework of release 0.3.0 has none.
+    pub(crate) host_user: Option<String>,
+    /// The import adds these three: the agents' answers, that of `/v1/images`, and whether it has
+    /// `--force`.
+    pub(crate) agents: Vec<AgentData>,
     pub(crate) images: BTreeMap<String, ImageLookup>,
     pub(crate) is_forced: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct AppPlace {
+    pub(crate) agents: BTreeSet<String>,
+    pub(crate) hosts: BTreeSet<String>,
+    /// The sources that tie it to them.
+    pub(crate) local_data: BTreeSet<LocalSource>,
+    /// Those, and the ones that it has only read.
+    pub(crate) used: BTreeSet<LocalSource>,
+    pub(crate) has_persistent: bool,
+}
+
+/// Which of a file's named volumes and host paths an agent has.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct AgentData {
+    pub(crate) id: String,
+    pub(crate) host: String,
+    /// Each is `NAME:VALUE`.
+    attributes: Vec<String>,
+    pub(crate) is_silent: bool,
+    pub(crate) with_data: BTreeSet<String>,
+    pub(crate) empty: BTreeSet<String>,
+}
+
+impl AgentData {
+    pub(crate) fn allows(&self, path: &Path) -> bool {
+        let mut all = self.attributes.iter();
+        let access = all.find_map(|it| it.strip_prefix(host_access::ATTRIBUTE)?.strip_prefix(':'));
+        access.is_none_or(|it| HostAccess::parse(it).allows_path(path))
+    }
 }
 
 /// What a registry says about an image.
@@ -74,6 +116,10 @@ pub(crate) struct AppStorage {
     pub(crate) has_tasks: bool,
     /// Its persistent volumes, also those that it no longer mounts.
     pub(crate) persistent: BTreeSet<String>,
+    /// Those that have become named volumes, with these names.
+    pub(crate) adopted: BTreeMap<String, String>,
+    /// Those that cannot, because two instances have them on one agent.
+    pub(crate) duplicated: BTreeSet<String>,
     pub(crate) written: BTreeSet<LocalSource>,
     /// Its own names for its secrets and configs.
     pub(crate) secrets: BTreeSet<String>,
@@ -90,14 +136,42 @@ pub(crate) struct AppStorage {
 impl ServicesCore {
     /// The data of the apps directly in a group, which need not exist.
     pub fn group_storage(&self, group: &GroupId) -> GroupStorage {
-        let mut storage = GroupStorage::default();
-        let records = self
+        self.group_storage_for(group, None)
+    }
+
+    pub(crate) fn group_storage_for(
+        &self,
+        group: &GroupId,
+        caller: Option<&Caller>,
+    ) -> GroupStorage {
+        let mut storage = GroupStorage {
+            host_user: Some(self.host_user_for(group, caller)),
+            ..GroupStorage::default()
+        };
+        let name_of = |id: &AppId| {
+            id.as_str()
+                .rsplit('/')
+                .next()
+                .unwrap_or_default()
+                .to_owned()
+        };
+        for (id, record) in self
             .data_records
             .iter()
-            .filter(|(id, _)| id.group() == *group);
-        storage
-            .used
-            .extend(records.flat_map(|(_, it)| it.used.iter().cloned()));
+            .filter(|(id, _)| id.group() == *group)
+        {
+            storage.used.extend(record.used.iter().cloned());
+            let place = storage.places.entry(name_of(id)).or_default();
+            place
+                .agents
+                .extend(record.locations.iter().map(|it| it.agent.clone()));
+            place
+                .hosts
+                .extend(record.locations.iter().map(|it| it.host.clone()));
+            if !record.locations.is_empty() {
+                (place.local_data, place.used) = (record.used.clone(), record.used.clone());
+            }
+        }
         let ids = self.apps_below(group).filter(|id| id.group() == *group);
         for app in ids.filter_map(|id| Some(&*self.apps.get(id)?.spec)) {
             let mut tasks = self.instances_of(&app.id).filter_map(|it| it.task.as_ref());
@@ -107,13 +181,32 @@ impl ServicesCore {
                 sources.filter(|it| may_have_run || matches!(it, LocalSource::NamedVolume(_))),
             );
             if let (Some(image), None, None) = (app.image(), &app.cmd, &app.pod) {
-                let name = app.id.as_str().rsplit('/').next().unwrap_or_default();
                 storage
                     .apps
-                    .insert(name.to_owned(), self.app_storage(app, image));
+                    .insert(name_of(&app.id), self.app_storage(app, image));
+            }
+            let place = storage.places.entry(name_of(&app.id)).or_default();
+            place
+                .used
+                .extend(app.all_sources().filter(|_| may_have_run));
+            for (id, location) in self.volume_holders(&app.id) {
+                let mut paths = self
+                    .holdings
+                    .get(id)
+                    .into_iter()
+                    .flat_map(|it| it.volumes.keys());
+                if paths.any(|it| self.adopter_of(id, it).is_none()) {
+                    place.has_persistent = true;
+                    place.agents.insert(location.agent.to_string());
+                }
             }
         }
         let agents = &self.scheduler.plan().agents;
+        for agent in agents.values() {
+            storage
+                .shared_paths
+                .extend(data::shared_paths(&ConstraintFields::of(agent)).map(Path::to_owned));
+        }
         let allowed = agents.values().map(|it| {
             Some(HostAccess::parse(ConstraintFields::of(it).get(host_access::ATTRIBUTE)?).paths)
         });
@@ -142,18 +235,25 @@ impl ServicesCore {
             | AppVolume::Secret { container_path, .. } => (container_path.clone(), None),
         });
         let ended = self.last_end(app).map(|it| it.0.to_string());
+        let kept = self.kept_volumes(&app.id);
+        let adopted = |path: &&str| {
+            Some((
+                (*path).to_owned(),
+                self.adopted_as(&app.id, path)?.to_owned(),
+            ))
+        };
+        let duplicated = kept
+            .iter()
+            .filter(|it| self.has_two_on_one_agent(&app.id, it));
         AppStorage {
+            adopted: kept.iter().filter_map(adopted).collect(),
+            duplicated: duplicated.map(|it| (*it).to_owned()).collect(),
             mounts: of_volumes.chain(of_parameters).collect(),
             has_grace_period: app.task_kill_grace_period_seconds.is_some(),
             ended_until: ended.or_else(|| app.labels.get(RESTART_ENDED).cloned()),
             image: image.to_owned(),
             has_tasks: self.instances_of(&app.id).next().is_some(),
-            persistent: self
-                .kept_volumes(&app.id)
-                .into_iter()
-                .chain(defined)
-                .map(str::to_owned)
-                .collect(),
+            persistent: kept.into_iter().chain(defined).map(str::to_owned).collect(),
             written: app.written_sources(),
             secrets: app.secrets.keys().cloned().collect(),
             anonymous: mounts

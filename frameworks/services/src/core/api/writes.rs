@@ -42,6 +42,7 @@ impl ServicesCore {
                 ),
             );
         }
+        self.data_warnings = Some(Vec::new());
         let answer = match request {
             ServicesRequest::CreateApp { body, force } => self.create(now, &body, force),
             ServicesRequest::PutApps {
@@ -91,7 +92,10 @@ impl ServicesCore {
             }
             other => Ok(self.on_read(now, other)),
         };
-        answer.unwrap_or_else(|refusal| refusal)
+        let warnings = self.data_warnings.take().unwrap_or_default();
+        answer
+            .unwrap_or_else(|refusal| refusal)
+            .and_earlier_warnings(&warnings)
     }
 
     /// Handles `POST /v2/apps`: deploys an app whose id is not in use.
@@ -114,7 +118,7 @@ impl ServicesCore {
         self.admit(&mut app, self.enforces_role(&id))?;
         let started = self
             .deploy(now, vec![(id.clone(), AppTarget::defined(app))], force)
-            .map_err(|it| it.and_dry_run_warnings(&warnings))?;
+            .map_err(|it| it.and_earlier_warnings(&warnings))?;
         let mut answer = ServicesResponse::json(201, self.created_view(&id, &started.id));
         answer.deployment = Some(started.id);
         answer.location = Some(format!("/v2/apps{id}"));
@@ -180,7 +184,7 @@ impl ServicesCore {
         let apps: Vec<AppId> = targets.iter().map(|(id, _)| id.clone()).collect();
         let started = self
             .deploy(now, targets, force)
-            .map_err(|it| it.and_dry_run_warnings(&warnings))?;
+            .map_err(|it| it.and_earlier_warnings(&warnings))?;
         warnings.extend(self.warnings_about(apps.iter()));
         Ok(started.response(200).with_warnings(&warnings))
     }
@@ -211,7 +215,7 @@ impl ServicesCore {
         };
         let started = self
             .deploy(now, vec![(id.clone(), target)], force)
-            .map_err(|it| it.and_dry_run_warnings(&warnings))?;
+            .map_err(|it| it.and_earlier_warnings(&warnings))?;
         let mut answer = started.response(if existed { 200 } else { 201 });
         if !existed {
             answer.location = Some(format!("/v2/apps{id}"));
@@ -454,6 +458,8 @@ impl ServicesCore {
         }
         for (app, id) in to_kill {
             if options.wipe {
+                let warning = self.destruction_warning(&app, |it| *it == id);
+                self.data_warnings.get_or_insert_default().extend(warning);
                 self.abandon_volumes(&app, &id);
                 self.stop_instance(now, &app, &id);
             } else {

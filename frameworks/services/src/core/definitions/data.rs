@@ -59,6 +59,13 @@ pub(crate) enum LocalSource {
 }
 
 impl LocalSource {
+    pub(crate) fn volume_name(&self) -> Option<&str> {
+        match self {
+            Self::HostPath(_) => None,
+            Self::NamedVolume(name) => Some(name),
+        }
+    }
+
     /// Whether the two have files in common on one agent.
     pub(crate) fn overlaps(&self, other: &Self) -> bool {
         match (self, other) {
@@ -186,8 +193,7 @@ impl AppDefinition {
     }
 
     pub(in crate::core) fn mounts_named(&self, name: &str) -> bool {
-        self.all_sources()
-            .any(|it| matches!(it, LocalSource::NamedVolume(other) if other == name))
+        self.all_sources().any(|it| it.volume_name() == Some(name))
     }
 
     fn data_label(&self) -> Option<&str> {
@@ -304,12 +310,15 @@ pub(in crate::core) fn is_shared_by(
     sources: &BTreeSet<LocalSource>,
     agent: &ConstraintFields,
 ) -> bool {
-    let listed = agent.get(SHARED_PATHS).unwrap_or_default().split(',');
-    let shared = listed.map(|it| Path::new(it.trim()));
     sources.iter().all(|source| match source {
-        LocalSource::HostPath(path) => {
-            (shared.clone()).any(|it| it.is_absolute() && path.starts_with(it))
-        }
+        LocalSource::HostPath(path) => shared_paths(agent).any(|it| path.starts_with(it)),
         LocalSource::NamedVolume(_) => false,
     })
+}
+
+pub(in crate::core) fn shared_paths(agent: &ConstraintFields) -> impl Iterator<Item = &Path> {
+    let listed = agent.get(SHARED_PATHS).unwrap_or_default().split(',');
+    listed
+        .map(|it| Path::new(it.trim()))
+        .filter(|it| it.is_absolute())
 }

@@ -80,6 +80,8 @@ pub const DATA: &str = "ALLOT_DATA";
 pub const DATA_ABANDON: &str = "ALLOT_DATA_ABANDON";
 /// Named volumes that take over the data of persistent ones: a list of `NAME=APP:VOLUME`.
 pub const DATA_ADOPT: &str = "ALLOT_DATA_ADOPT";
+/// The host names or agent ids that have the app's data before it has run.
+pub(crate) const DATA_HOSTS: &str = "ALLOT_DATA_HOSTS";
 
 /// The times at which the app runs as a step.
 pub const SCHEDULE: &str = "ALLOT_SCHEDULE";
@@ -229,7 +231,15 @@ pub(in crate::core) fn is_policy(label: &str) -> bool {
         ON_SECRET_CHANGE,
     ];
     prefixes.iter().any(|prefix| label.starts_with(prefix))
-        || [DATA, DATA_ABANDON, DATA_ADOPT, IMAGE_PORT, RESTART_ENDED].contains(&label)
+        || [
+            DATA,
+            DATA_ABANDON,
+            DATA_ADOPT,
+            DATA_HOSTS,
+            IMAGE_PORT,
+            RESTART_ENDED,
+        ]
+        .contains(&label)
 }
 
 /// Whether a label starts like a policy, but is none.
@@ -253,6 +263,7 @@ pub(in crate::core) fn is_misspelled(label: &str) -> bool {
         DATA,
         DATA_ABANDON,
         DATA_ADOPT,
+        DATA_HOSTS,
         IMAGE_PORT,
     ];
     let suffix = label

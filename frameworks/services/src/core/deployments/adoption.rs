@@ -11,7 +11,6 @@ use allotment_types::AgentId;
 
 use crate::core::ServicesCore;
 use crate::core::app::AppDefinition;
-use crate::core::data::LocalSource;
 use crate::core::id::{AppId, InstanceId};
 use crate::core::options::{DATA_ADOPT, LabelValueError};
 use crate::core::resident::{InstanceVolumeLocation, volume_id};
@@ -69,6 +68,50 @@ impl ServicesCore {
         holders
     }
 
+    /// The named volume that a persistent one has become.
+    pub(in crate::core) fn adopter_of(&self, id: &InstanceId, path: &str) -> Option<&str> {
+        Some(self.holdings.get(id)?.adopted.get(path)?)
+    }
+
+    /// Records the adoptions that the app's started tasks have performed.
+    pub(in crate::core) fn record_adoptions(&mut self, app: &AppId) {
+        let mut done = Vec::new();
+        for instance in self.instances_of(app) {
+            let Some(task) = instance.task.as_ref().filter(|it| it.started_at.is_some()) else {
+                continue;
+            };
+            for it in instance.app.adoptions() {
+                let source = self
+                    .adoption_sources(&it)
+                    .into_iter()
+                    .find(|(_, it)| it.agent == task.agent);
+                if let Some((id, _)) =
+                    source.filter(|(id, _)| self.adopter_of(id, it.volume).is_none())
+                {
+                    done.push((it.app, id.clone(), it.volume.to_owned(), it.name.to_owned()));
+                }
+            }
+        }
+        for (holder, id, path, name) in done {
+            self.holdings
+                .entry(id.clone())
+                .or_default()
+                .adopted
+                .insert(path, name);
+            self.save_instance(&holder, &id);
+            self.save_parked(&holder, &id);
+        }
+    }
+
+    /// Whether two instances that are in use have this persistent volume on one agent.
+    pub(in crate::core) fn has_two_on_one_agent(&self, app: &AppId, volume: &str) -> bool {
+        let mut holders = self.volume_holders(app);
+        holders.retain(|(id, _)| {
+            self.has_used_volume(id, volume) && self.instances_of(app).any(|it| it.id == **id)
+        });
+        BTreeSet::from_iter(holders.iter().map(|(_, it)| &it.agent)).len() < holders.len()
+    }
+
     /// The volumes with which a task asks this agent for its adoptions.
     pub(in crate::core) fn adoptions_on(
         &self,
@@ -118,13 +161,7 @@ impl ServicesCore {
             .adoptions()
             .filter(|it| !self.has_used_named(&app.id, it.name))
         {
-            let sources = self.adoption_sources(&it);
-            let n_running = sources
-                .iter()
-                .filter(|(id, _)| self.instances_of(&it.app).any(|it| it.id == **id))
-                .count();
-            let in_use = &sources[..n_running.max(1).min(sources.len())];
-            if BTreeSet::from_iter(in_use.iter().map(|(_, it)| &it.agent)).len() < in_use.len() {
+            if self.has_two_on_one_agent(&it.app, it.volume) {
                 return reject(format!(
                     "two instances of {} have their own volume {} on one agent, and cannot both become {}; \
                      scale it down, or move one with `allot volume move`",
@@ -139,10 +176,9 @@ impl ServicesCore {
         for (from, to) in [(current, app), (app, current)] {
             for (path, _) in from.persistent_volumes() {
                 let is_replaced = to.persistent_volumes().all(|(other, _)| other != path);
-                let mut names = to.all_sources().filter_map(|it| match it {
-                    LocalSource::NamedVolume(name) => Some(name),
-                    LocalSource::HostPath(_) => None,
-                });
+                let mut names = to
+                    .all_sources()
+                    .filter_map(|it| Some(it.volume_name()?.to_owned()));
                 let name =
                     names.find(|it| is_same_compose_volume(it, path) && !from.mounts_named(it));
                 let Some(name) = name.filter(|_| is_replaced) else {

@@ -247,6 +247,14 @@ impl ServicesCore {
             joined,
             separate,
         } = self.inherited_work(&named, &effective, &layers, force);
+        if let Some(mut warnings) = self.data_warnings.take() {
+            warnings.extend(
+                effective
+                    .iter()
+                    .flat_map(|(id, it)| self.data_warnings_for(id, it)),
+            );
+            self.data_warnings = Some(warnings);
+        }
         if let Some(detail) = self.dry_run {
             let refusal = self
                 .check_conflicts(&conflicts, force)
@@ -259,7 +267,7 @@ impl ServicesCore {
                     message: format!("would be refused now: {}", it.message()),
                 });
             let answer = self.dry_run_response(now, effective, joined, &layers, detail);
-            return Err(answer.and_dry_run_warnings(refusal.as_slice()));
+            return Err(answer.and_earlier_warnings(refusal.as_slice()));
         }
         let mut started = self.new_deployment(now);
         if effective.is_empty() && joined.is_empty() {

@@ -14,7 +14,6 @@ use crate::core::app::AppDefinition;
 use crate::core::container::AppVolume;
 use crate::core::id::{AppId, AppVersion, InstanceId};
 use crate::core::resident::InstanceVolumeLocation;
-use crate::core::response::Warning;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -27,6 +26,9 @@ pub(in crate::core) struct InstanceHoldings {
     pub(in crate::core) requested_at: Option<AppVersion>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::core) slot: Option<u32>,
+    /// The named volume that each of some `volumes` has become.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(in crate::core) adopted: BTreeMap<String, String>,
 }
 
 impl AppDefinition {
@@ -148,26 +150,21 @@ impl ServicesCore {
         }
     }
 
+    /// The named volume that one of the app's persistent volumes has become on any agent.
+    pub(in crate::core) fn adopted_as(&self, app: &AppId, path: &str) -> Option<&str> {
+        let mut holders = self.volume_holders(app).into_iter();
+        holders.find_map(|(id, _)| self.adopter_of(id, path))
+    }
+
     /// The volumes with data that a definition neither mounts nor adopts.
     pub(in crate::core) fn dropped_volumes(&self, app: &AppDefinition) -> BTreeSet<&str> {
         let mut dropped = self.kept_volumes(&app.id);
+        dropped.retain(|path| self.adopted_as(&app.id, path).is_none());
         dropped.retain(|path| app.persistent_volumes().all(|(other, _)| other != *path));
         dropped.retain(|path| {
             app.adoptions()
                 .all(|it| it.app != app.id || it.volume != *path)
         });
         dropped
-    }
-
-    pub(in crate::core) fn dropped_volume_warning(&self, app: &AppDefinition) -> Option<Warning> {
-        let dropped = self.dropped_volumes(app);
-        (!dropped.is_empty()).then(|| Warning {
-            path: app.id.to_string(),
-            message: format!(
-                "no longer mounts the persistent volume {}; the data is kept until the app is \
-                 deleted, and returns if you add that name again",
-                Vec::from_iter(dropped).join(", ")
-            ),
-        })
     }
 }

@@ -8,7 +8,7 @@
 //! - `canary`: updates on trial. `routes`: the names and routes that the master gets.
 //! - [`resident`]: instances with persistent data. `volume_claims`: an operator moves or abandons
 //!   that data. `holdings`: volumes that a definition adds or drops. `adoption`: one that becomes a
-//!   named volume.
+//!   named volume. `data_warnings`: the data that a change destroys or leaves behind.
 //! - `progress`: the exits during a deployment, and whether it can still succeed.
 //! - `unreachable`: instances on unreachable agents. `rebalance`: moves that spread an app.
 //! - `tags`: image digests. `events`: handles the master's events.
@@ -28,6 +28,7 @@ pub mod backoff;
 pub(super) mod canary;
 pub(super) mod change;
 pub(super) mod converge;
+mod data_warnings;
 pub mod dependencies;
 pub mod deployment;
 pub(super) mod dry_run;

@@ -1,4 +1,4 @@
-//! The persistent volumes of all instances, for `allot volume`.
+//! The volumes of all apps, for `allot volume`.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +10,9 @@ use allotment_types::{AgentId, Fixed};
 use crate::core::app::AppDefinition;
 use crate::core::constraint::{ConstraintFields, PeerInstances};
 use crate::core::id::{AppId, InstanceId};
+use crate::core::locations::NamedVolumeCopy;
 use crate::core::resident::{InstanceVolumeLocation, volume_id};
 use crate::core::{ServicesCore, place};
-
-/// A request for `named:NAME@AGENT` reports that a named volume has left that agent.
-const NAMED_PREFIX: &str = "named:";
 
 impl ServicesCore {
     /// Running, waiting and parked instances that have volumes.
@@ -36,7 +34,7 @@ impl ServicesCore {
         wanted.chain(parked)
     }
 
-    /// The volumes that instances need.
+    /// The persistent volumes that instances need.
     pub fn volume_claims(&self) -> VolumeClaims {
         let mut claims = Vec::new();
         for (app, instance, location) in self.volume_locations() {
@@ -54,7 +52,9 @@ impl ServicesCore {
             let all = defined
                 .filter(|_| is_new)
                 .chain(held.map(|(path, size)| (path.as_str(), *size)));
-            for (path, size) in BTreeMap::from_iter(all) {
+            // An adopted volume is only a link to a named one.
+            let own = all.filter(|(path, _)| self.adopter_of(instance, path).is_none());
+            for (path, size) in BTreeMap::from_iter(own) {
                 let mut claim = VolumeClaim::default();
                 claim.id = volume_id(&self.settings.name, instance, path);
                 claim.agent = location.agent.to_string();
@@ -78,15 +78,10 @@ impl ServicesCore {
     /// # Errors
     /// The instance is unknown, has a task, or cannot run on the new agent.
     pub fn change_volumes(&mut self, request: &VolumeRequest) -> Result<(), VolumeError> {
-        if let Some((name, from)) =
-            (request.instance.strip_prefix(NAMED_PREFIX)).and_then(|it| it.split_once('@'))
-        {
-            let to = request
-                .agent
-                .as_deref()
-                .and_then(|it| AgentId::parse(it).ok());
-            if let Some(to) = to.filter(|_| !request.dry_run) {
-                self.follow_named_volume(name, from, &to);
+        if let Some(volume) = NamedVolumeCopy::parse(&request.instance) {
+            let to = request.agent.as_deref().map(AgentId::parse).transpose();
+            if let Some(to) = to.ok().filter(|_| !request.dry_run) {
+                self.relocate_named_volume(volume, to.as_ref());
             }
             return Ok(());
         }

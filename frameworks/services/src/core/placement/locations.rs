@@ -5,6 +5,7 @@
 //! scaled up. An instance that needs a new location joins the apps of its group with which it shares
 //! data, as in Compose, where all services have one host.
 
+mod named;
 mod recording;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,11 +21,14 @@ use crate::core::constraint::ConstraintFields;
 use crate::core::data::{self, LocalSource};
 use crate::core::id::{AppId, AppVersion};
 use crate::core::instance::{AppInstance, InstanceGoal, InstanceTask};
+use crate::core::options::DATA_HOSTS;
 use crate::core::{ServicesCore, ports};
+
+pub(crate) use self::named::NamedVolumeCopy;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::core) struct DataLocation {
-    agent: String,
+    pub(in crate::core) agent: String,
     pub(in crate::core) host: String,
     /// The agent declares the app's paths as shared, so any other that does so has the data too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -51,6 +55,9 @@ pub(in crate::core) struct AppDataRecord {
     /// Where each slot has started.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     slots: BTreeMap<u32, DataLocation>,
+    /// The host user under whom agents store its named volumes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    host_user: Option<String>,
 }
 
 /// Where an app's next instance may start.
@@ -67,7 +74,7 @@ pub(in crate::core) enum DataPlacement {
 
 /// A named volume is in an agent's work directory. A host path outlasts that, and the agent's id.
 fn belongs_to_agent(sources: &BTreeSet<LocalSource>) -> bool {
-    (sources.iter()).any(|it| matches!(it, LocalSource::NamedVolume(_)))
+    sources.iter().any(|it| it.volume_name().is_some())
 }
 
 impl AppDataRecord {
@@ -81,26 +88,21 @@ impl AppDataRecord {
 }
 
 impl DataLocation {
-    fn of(app: &AppDefinition, sources: &BTreeSet<LocalSource>, task: &InstanceTask) -> Self {
+    fn new(agent: &str, host: &str) -> Self {
         Self {
-            agent: task.agent.to_string(),
-            host: task.host.clone(),
-            is_shared: data::is_shared_by(sources, &task.agent_fields),
-            is_new_start: app.abandons_host(&task.host),
+            agent: agent.to_owned(),
+            host: host.to_owned(),
+            is_shared: false,
+            is_new_start: false,
             moved: BTreeMap::new(),
         }
     }
 
-    /// Follows a named volume to another agent, once the app's other `sources` are there too.
-    fn follow(&mut self, sources: &BTreeSet<LocalSource>, name: &str, from: &str, to: &Self) {
-        if self.moved.get(name).unwrap_or(&self.agent) != from {
-            return;
-        }
-        self.moved.insert(name.to_owned(), to.agent.clone());
-        self.moved.retain(|_, agent| *agent != self.agent);
-        let has_arrived = |it: &LocalSource| matches!(it, LocalSource::NamedVolume(name) if self.moved.get(name) == Some(&to.agent));
-        if sources.iter().all(has_arrived) {
-            self.clone_from(to);
+    fn of(app: &AppDefinition, sources: &BTreeSet<LocalSource>, task: &InstanceTask) -> Self {
+        Self {
+            is_shared: data::is_shared_by(sources, &task.agent_fields),
+            is_new_start: app.abandons_host(&task.host),
+            ..Self::new(task.agent.as_str(), &task.host)
         }
     }
 
@@ -207,7 +209,7 @@ impl ServicesCore {
             && !self.is_outgoing(instance, restart_config)
     }
 
-    fn location_on(&self, agent: &AgentId) -> DataLocation {
+    pub(in crate::core) fn location_on(&self, agent: &AgentId) -> DataLocation {
         let planned = self
             .scheduler
             .plan()
@@ -215,13 +217,7 @@ impl ServicesCore {
             .get(agent)
             .map(|it| it.hostname.as_str());
         let host = planned.or_else(|| self.agents.get(agent)?.fields.get("hostname"));
-        DataLocation {
-            agent: agent.to_string(),
-            host: host.unwrap_or(agent.as_str()).to_owned(),
-            is_shared: false,
-            is_new_start: false,
-            moved: BTreeMap::new(),
-        }
+        DataLocation::new(agent.as_str(), host.unwrap_or(agent.as_str()))
     }
 
     /// Whether a task of the app has had this named volume.
@@ -391,13 +387,57 @@ impl ServicesCore {
 
     /// Where an instance may start that has no location yet.
     fn new_location(&self, app: &AppDefinition, mounted: BTreeSet<LocalSource>) -> DataPlacement {
+        let related = self.beside_related_data(app, &mounted);
+        let agents = &self.scheduler.plan().agents;
+        let mut listed = Vec::new();
+        for name in app.label_items(DATA_HOSTS) {
+            let (before, found) = (
+                listed.len(),
+                agents
+                    .iter()
+                    .filter(|(id, it)| it.hostname == name || id.as_str() == name),
+            );
+            listed.extend(found.map(|(id, it)| {
+                (
+                    self.location_on(id),
+                    related.allows(id.as_str(), &ConstraintFields::of(it)),
+                )
+            }));
+            // The app waits for a host that is away.
+            listed.extend((listed.len() == before).then(|| (DataLocation::new(name, name), false)));
+        }
+        listed.retain(|(it, _)| !it.is_abandoned_by(app));
+        let has_run = self
+            .data_records
+            .get(&app.id)
+            .is_some_and(|it| !it.locations.is_empty());
+        // The label may be older than a move of the data.
+        if listed.iter().any(|it| it.1) || (has_run && related.is_restricted()) {
+            listed.retain(|it| it.1);
+        }
+        let locations = Vec::from_iter(listed.into_iter().map(|it| it.0));
+        match locations.is_empty() {
+            true => related,
+            false => DataPlacement::Only {
+                sources: mounted,
+                locations,
+            },
+        }
+    }
+
+    /// Where the apps of the group have the data that this one mounts.
+    fn beside_related_data(
+        &self,
+        app: &AppDefinition,
+        mounted: &BTreeSet<LocalSource>,
+    ) -> DataPlacement {
         // Constraints and fixed ports may demand different hosts.
         let needs_own_host = app.instances > 1 && !ports::required(app).is_empty();
         if !app.constraints.is_empty() || needs_own_host {
             return DataPlacement::Anywhere;
         }
         let (mut locations, mut sources) = (Vec::new(), BTreeSet::new());
-        for (other, record) in self.related_records(&app.id, &mounted) {
+        for (other, record) in self.related_records(&app.id, mounted) {
             if !record.is_exclusive && !app.is_labelled_exclusive() {
                 continue;
             }

@@ -19,7 +19,7 @@ pub mod container_info;
 pub(super) mod disks;
 pub mod funnel;
 pub(super) mod launch;
-pub(super) mod locations;
+pub(crate) mod locations;
 pub(super) mod offers;
 pub mod place;
 pub mod ports;

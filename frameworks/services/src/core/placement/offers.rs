@@ -9,7 +9,6 @@ use allotment_types::{AgentId, OfferId, ResourceName, Resources, Role, Timestamp
 
 use crate::core::ServicesCore;
 use crate::core::app::AppDefinition;
-use crate::core::authorize::HostAccountPolicy;
 use crate::core::constraint::{ConstraintFields, PeerInstances};
 use crate::core::data;
 use crate::core::health::CheckState;
@@ -384,11 +383,7 @@ impl ServicesCore {
         let slot = self.take_slot(spec, id, (&candidate.offer.agent, &candidate.agent_fields));
         let adoptions = self.adoptions_on(spec, &candidate.offer.agent);
         let enforces_role = self.enforces_role(&spec.id);
-        let accounts = match self.settings.is_secured {
-            true if enforces_role => HostAccountPolicy::Team,
-            false if self.settings.user == "root" => HostAccountPolicy::Root,
-            true | false => HostAccountPolicy::Named,
-        };
+        let accounts = self.host_account_policy(enforces_role);
         let ports = place::choose_ports(
             spec,
             &place::accepted_resources(spec, &candidate.remaining).ports(),

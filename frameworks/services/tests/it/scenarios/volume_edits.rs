@@ -10,7 +10,7 @@ use std::time::Duration;
 use allotment_framework_sdk::api::{Command, TaskState};
 use allotment_services::compose::{ComposeError, GroupStorage};
 use allotment_types::{Random, TaskId};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::data::{apps_of, cluster, convert, deploy, hosts_of, put, storage, tasks_of};
 use crate::common::ServicesScenario;
@@ -100,6 +100,47 @@ fn file(services: &str) -> String {
     format!("services:\n{services}volumes: {{pg: , wal_files: }}")
 }
 
+/// Imports as release 0.3.0 did: a volume that only `db` has ever mounted is a persistent one.
+fn deploy_as_earlier(w: &mut ServicesScenario, file: &str, shared: &BTreeSet<&str>) -> Value {
+    let mut apps = apps_of(convert(file, Path::new("/srv"), &storage(w)).unwrap());
+    let db = apps.as_array_mut().unwrap().last_mut().unwrap();
+    for key in KEYS.into_iter().filter(|it| !shared.contains(it)) {
+        let (name, path) = (format!("shop_{key}"), key.replace('_', "-"));
+        if !db.to_string().contains(&format!("{name}:")) {
+            continue;
+        }
+        *db = serde_json::from_str(
+            &db.to_string()
+                .replace(&format!("{name}:"), &format!("{path}:")),
+        )
+        .unwrap();
+        let volume = json!({ "containerPath": path, "mode": "RW", "persistent": { "size": 1024 } });
+        db["container"]["volumes"]
+            .as_array_mut()
+            .unwrap()
+            .push(volume);
+        let adoptions = db["labels"]["ALLOT_DATA_ADOPT"]
+            .as_str()
+            .unwrap_or_default()
+            .split(',');
+        db["labels"]["ALLOT_DATA_ADOPT"] =
+            Vec::from_iter(adoptions.filter(|it| !it.starts_with(&name)))
+                .join(",")
+                .into();
+    }
+    if !db["container"].to_string().contains("shop_") {
+        db["labels"]
+            .as_object_mut()
+            .unwrap()
+            .retain(|key, _| !key.starts_with("ALLOT_DATA"));
+    }
+    put(w, &apps)
+}
+
+fn deploy_persistent(w: &mut ServicesScenario, file: &str) -> Value {
+    deploy_as_earlier(w, file, &BTreeSet::new())
+}
+
 /// One step of a cluster that offers in random order, and kills slowly.
 fn turn(w: &mut ServicesScenario, random: &mut Random, mut check: impl FnMut(&ServicesScenario)) {
     w.pass(Duration::from_secs(3));
@@ -113,10 +154,12 @@ fn turn(w: &mut ServicesScenario, random: &mut Random, mut check: impl FnMut(&Se
     }
 }
 
-fn edit_randomly(seed: u64) {
+/// The first `n_earlier` edits are imported by release 0.3.0.
+fn edit_randomly(seed: u64, n_earlier: u64) {
     let (mut w, mut random) = (cluster(&[]), Random::new(seed));
-    let (mut disks, mut history) = (Disks::default(), vec![format!("seed {seed}")]);
-    for _ in 0..8 {
+    let (mut disks, mut history) = (Disks::default(), vec![format!("seed {seed}, {n_earlier}")]);
+    let mut ever_shared = BTreeSet::new();
+    for n in 0..8 {
         let own = Vec::from_iter(KEYS.into_iter().filter(|_| random.below(3) > 0));
         let is_known =
             |key: &&str| own.contains(key) || disks.ledger.contains_key(&format!("/{key}"));
@@ -131,7 +174,11 @@ fn edit_randomly(seed: u64) {
         } else {
             services += &service("backup", &shared, ":ro", 0);
         }
-        deploy(&mut w, &file(&services));
+        ever_shared.extend(shared);
+        match n < n_earlier {
+            true => deploy_as_earlier(&mut w, &file(&services), &ever_shared),
+            false => deploy(&mut w, &file(&services)),
+        };
         history.push(services);
         // Some edits come while the previous one is being deployed.
         for _ in 0..[1, 2, 3, 10][usize::try_from(random.below(4)).unwrap()] {
@@ -150,7 +197,11 @@ fn edit_randomly(seed: u64) {
 
 #[test]
 fn a_service_keeps_its_data_when_volumes_are_added_dropped_and_shared() {
-    (0..15).chain(HARD_SEEDS).for_each(edit_randomly);
+    (0..std::env::var("NSEEDS").map_or(18, |it| it.parse().unwrap()))
+        .for_each(|seed| edit_randomly(seed, seed % 9));
+    HARD_SEEDS
+        .into_iter()
+        .for_each(|seed| edit_randomly(seed, 8));
 }
 
 #[test]
@@ -161,7 +212,7 @@ fn each_replica_adopts_its_own_volume() {
             "{image",
             "{deploy: {replicas: 3, placement: {max_replicas_per_node: 1}}, image",
         );
-        deploy(&mut w, &file(&db));
+        deploy_persistent(&mut w, &file(&db));
         w.settle();
         let before = hosts_of(&w, "db");
         deploy(&mut w, &file(&(db + &service("backup", &["pg"], ":ro", 0))));
@@ -182,7 +233,7 @@ fn each_replica_adopts_its_own_volume() {
 #[test]
 fn a_dropped_volume_stays_claimed_until_its_app_is_deleted() {
     let mut w = cluster(&[]);
-    deploy(&mut w, &file(&service("db", &KEYS, "", 0)));
+    deploy_persistent(&mut w, &file(&service("db", &KEYS, "", 0)));
     w.settle();
     // Release 0.2.0 stored no list of an instance's volumes.
     for value in w.store.values_mut() {
@@ -237,10 +288,10 @@ fn a_marathon_app_gets_its_first_and_second_volume_by_partial_updates() {
 fn an_import_that_cannot_see_the_cluster_does_not_switch_the_kind_of_a_volume() {
     let alone = service("db", &["pg"], "", 0);
     let shared = format!("{alone}{}", service("backup", &["pg"], ":ro", 0));
-    for (first, second) in [(&alone, &shared), (&shared, &alone)] {
-        let mut w = cluster(&[]);
-        deploy(&mut w, &file(first));
-        w.settle();
+    let mut w = cluster(&[]);
+    deploy_persistent(&mut w, &file(&alone));
+    w.settle();
+    for second in [&alone, &shared] {
         let apps =
             apps_of(convert(&file(second), Path::new("/srv"), &GroupStorage::default()).unwrap());
         let answer = w.ask("PUT", "/v2/apps?partialUpdate=false", &apps.to_string());
@@ -253,12 +304,60 @@ fn an_import_that_cannot_see_the_cluster_does_not_switch_the_kind_of_a_volume() 
             "{second}"
         );
     }
+
+    let mut w = cluster(&[]);
+    deploy(&mut w, &file(&alone));
+    w.settle();
+    let container = json!({
+        "type": "DOCKER", "docker": { "image": "db", "parameters": [{ "key": "volume", "value": "pg:/pg" }] },
+        "volumes": [{ "containerPath": "pg", "mode": "RW", "persistent": { "size": 1024 } }],
+    });
+    let earlier = json!([{ "id": "/shop/db", "container": container }]);
+    let answer = w.ask("PUT", "/v2/apps?partialUpdate=false", &earlier.to_string());
+    assert!(
+        answer
+            .body
+            .unwrap()
+            .to_string()
+            .contains("would start without the data")
+    );
+}
+
+#[test]
+fn an_adopted_volume_outlives_its_app_and_does_not_follow_a_new_name() {
+    let (mut w, db) = (cluster(&[]), file(&service("db", &["pg"], "", 0)));
+    let deletion = |w: &mut ServicesScenario| {
+        w.ask("DELETE", "/v2/apps/shop/db?dryRun=true", "")
+            .body
+            .unwrap()
+            .to_string()
+    };
+    deploy_persistent(&mut w, &db);
+    w.settle();
+    assert!(deletion(&mut w).contains("destroys the data in services#pg#"));
+    deploy(&mut w, &db);
+    w.run_for(3);
+    w.restart();
+    let said = deletion(&mut w);
+    assert!(
+        said.contains("shop_pg, which keeps its data") && !said.contains("destroys"),
+        "{said}"
+    );
+    let renamed = convert(
+        &db.replace("pg: ,", "pg: {name: scratch},"),
+        Path::new("/srv"),
+        &storage(&w),
+    );
+    assert_eq!(
+        renamed.unwrap().group["apps"][0]["labels"].get("ALLOT_DATA_ADOPT"),
+        None
+    );
 }
 
 #[test]
 fn a_renamed_service_gets_the_data_once_the_old_one_has_stopped() {
     let (mut w, mut disks) = (cluster(&[]), Disks::default());
-    deploy(&mut w, &file(&service("db", &["pg"], "", 0)));
+    deploy_persistent(&mut w, &file(&service("db", &["pg"], "", 0)));
     w.settle();
     disks.check(&w, &[]);
     let renamed = file(&service("db", &["pg"], "", 0).replace("  db:", "  postgres:"));
@@ -289,9 +388,15 @@ fn invalid_adoptions_are_rejected() {
     for agent in ["a2", "a3", "a4"] {
         w.remove_agent(agent);
     }
-    deploy(&mut w, &file(&service("db", &["pg"], "", 0)));
+    deploy_persistent(&mut w, &file(&service("db", &["pg"], "", 0)));
     w.settle();
     put_instances(&mut w, 2);
+    let alone = convert(
+        &file(&service("db", &["pg"], "", 0)),
+        Path::new("/srv"),
+        &storage(&w),
+    );
+    assert!(format!("{:?}", alone.unwrap().notes).contains("stays a persistent volume"));
     let shared = service("db", &["pg"], "", 0) + &service("backup", &["pg"], ":ro", 0);
     let mut apps = apps_of(convert(&file(&shared), Path::new("/srv"), &storage(&w)).unwrap());
     let mut rejection = |apps: &serde_json::Value| {

@@ -167,7 +167,7 @@ impl ServicesCore {
         }));
         let started = self
             .deploy_with_groups(now, plan.targets, plan.groups, force)
-            .map_err(|it| it.and_dry_run_warnings(&warnings))?;
+            .map_err(|it| it.and_earlier_warnings(&warnings))?;
         warnings.extend(self.warnings_about(targets.iter()));
         warnings.extend(
             others

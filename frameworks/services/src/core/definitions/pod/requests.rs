@@ -124,7 +124,7 @@ impl ServicesCore {
         self.admit(&mut pod, self.enforces_role(&id))?;
         let started = self
             .deploy(now, vec![(id.clone(), AppTarget::defined(pod))], force)
-            .map_err(|it| it.and_dry_run_warnings(&warnings))?;
+            .map_err(|it| it.and_earlier_warnings(&warnings))?;
         let answer = ServicesResponse {
             body: Some(definition(&self.pod(id.as_str())?.spec).into()),
             location: is_new.then(|| format!("/v2/pods{id}")),

@@ -39,6 +39,7 @@ impl ServicesCore {
             self.add_volume_locations(&app, &mut record);
         }
         self.record_started(&app, &mut record);
+        self.record_adoptions(id);
         let (is_by_agent, restart_config) = (belongs_to_agent(&sources), self.restart_config(&app));
         let known = &mut record.locations;
         known.retain(|it| !it.is_abandoned_by(&app));
@@ -71,6 +72,9 @@ impl ServicesCore {
                 location.host.clone_from(&agent.hostname);
                 location.is_shared = data::is_shared_by(&sources, &ConstraintFields::of(agent));
             }
+        }
+        if is_by_agent {
+            record.host_user = Some(self.host_user_of(&app));
         }
         (record.sources, record.is_exclusive) = (sources, app.is_labelled_exclusive());
         if self.data_records.get(id) != Some(&record) {
@@ -129,26 +133,6 @@ impl ServicesCore {
                     record.locations.push(self.location_on(&source.agent));
                 }
             }
-        }
-    }
-
-    /// Lets the apps that have a named volume on one agent follow it to another.
-    pub(in crate::core) fn follow_named_volume(&mut self, name: &str, from: &str, to: &AgentId) {
-        let (to, source) = (
-            self.location_on(to),
-            LocalSource::NamedVolume(name.to_owned()),
-        );
-        let users = self
-            .data_records
-            .iter()
-            .filter(|(_, it)| it.sources.contains(&source));
-        for (app, mut record) in Vec::from_iter(users.map(|(app, it)| (app.clone(), it.clone()))) {
-            for location in record.locations.iter_mut().chain(record.slots.values_mut()) {
-                location.follow(&record.sources, name, from, &to);
-            }
-            self.save_data_record(&app, Some(record));
-            self.dirty.insert(app);
-            self.scheduler.wake();
         }
     }
 

@@ -1,0 +1,68 @@
+//! What `allot status` and `allot app scale` say about volumes.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use allotment_operator::status::{ProblemSeverity, StatusProblem};
+
+use super::{ListedVolume, ListedVolumeKind, ListedVolumeState, NAMED_MAX, VolumeInventory};
+use crate::context::CliContext;
+use crate::output;
+
+const BACKUP_AGE_MAX_SECONDS: i64 = 2 * 86_400;
+/// The commands have their answer without the volumes.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A plugin has the data of an external volume, and `allot backup` that of Kubernetes' control plane.
+pub(crate) fn needs_backup(volume: &ListedVolume) -> bool {
+    volume.kind != ListedVolumeKind::External
+        && volume.state != ListedVolumeState::Incomplete
+        && !volume
+            .owner
+            .as_ref()
+            .is_some_and(|it| it.starts_with("/kubernetes/"))
+}
+
+/// A warning about the volumes that have an owner, but no recent backup.
+pub(crate) async fn backup_problem(ctx: &CliContext) -> Option<StatusProblem> {
+    let all = VolumeInventory::gather_claimed(ctx, TIMEOUT, |_| true)
+        .await
+        .ok()?;
+    let oldest = (jiff::Timestamp::now().as_second() - BACKUP_AGE_MAX_SECONDS).unsigned_abs();
+    let known = all
+        .volumes
+        .iter()
+        .filter(|it| needs_backup(it) && it.data.is_some());
+    let late = known.filter(|it| all.last_backup(it).is_none_or(|at| at < oldest));
+    let name = |it: &ListedVolume| Some(format!("{} of {}", it.id, it.claims.first()?.1.owner));
+    let mut names = Vec::from_iter(BTreeSet::from_iter(late.filter_map(name)));
+    if names.len() > NAMED_MAX {
+        let n_more = names.drain(NAMED_MAX..).count();
+        names.push(format!("and {n_more} more"));
+    }
+    (!names.is_empty()).then(|| StatusProblem {
+        severity: ProblemSeverity::Warning,
+        component: "volumes".to_owned(),
+        message: format!(
+            "these have no backup from the last two days: {}",
+            names.join("; ")
+        ),
+        fix: "run `allot volume export --all DIR`, and schedule it".to_owned(),
+    })
+}
+
+/// A deployment does not wait for an unreachable instance with a persistent volume.
+pub(crate) async fn warn_of_unreachable_writers(ctx: &CliContext, app: &str) {
+    let Ok(all) = VolumeInventory::gather_claimed(ctx, TIMEOUT, |it| it.owner == app).await else {
+        return;
+    };
+    let unreachable = all
+        .volumes
+        .iter()
+        .filter(|it| it.state == ListedVolumeState::Unreachable);
+    for node in BTreeSet::from_iter(unreachable.map(|it| &it.node)) {
+        output::note(&format!(
+            "node {node} has a volume of {app} and does not respond, so a task may still run there; see `allot status`"
+        ));
+    }
+}

@@ -1,0 +1,222 @@
+"""Destroys, exports and restores volumes with the real commands. See docs/testing.md.
+
+The oracles are SQLite's own check, and a ledger of the rows and files that were acknowledged.
+"""
+
+import json
+import os
+import random
+import re
+import signal
+import sqlite3
+import subprocess
+import sys
+import tempfile
+import unittest
+from contextlib import ExitStack, closing
+from pathlib import Path
+from urllib.request import Request, urlopen
+
+import host
+import image
+
+DISK = host.ROOT / "disk"
+"""The work directory of the agent `one`, on a file system of its own."""
+
+WRITER = """
+import os, sqlite3, sys
+db = sqlite3.connect("data/db", isolation_level=None)
+db.executescript("pragma journal_mode=%s; pragma synchronous=off; pragma wal_autocheckpoint=20; create table if not exists t (n primary key, b)")
+n = db.execute("select count(*) from t").fetchone()[0]
+while True:
+    n += 1
+    db.execute("insert into t values (?, randomblob(300))", (n,))
+    for path in ("log/count", "%s"):
+        with open(path + ".new", "w") as file:
+            file.write(str(n))
+        os.replace(path + ".new", path)
+"""
+"""It commits a row, and then acknowledges it in a second volume and outside."""
+
+
+def attempt(*words):
+    done = subprocess.run([ALLOT, *map(str, words)], capture_output=True, text=True, timeout=host.DEADLINE, cwd=host.ROOT, check=False)
+    return done.returncode, done.stdout + done.stderr
+
+
+def allot(*words):
+    code, said = attempt(*words)
+    assert code == 0, (words, said)
+    return said
+
+
+def volumes(*flags):
+    return json.loads(subprocess.run([ALLOT, "-o", "json", "volume", "list", *flags], capture_output=True, check=True).stdout)
+
+
+def agent(name, work_dir):
+    flags = [f"--hostname={name}", f"--work-dir={work_dir}", "--resources=cpus:8;mem:8192;disk:8192"]
+    return host.daemon(name, [ALLOT, "agent", "--port=0", *flags], "ready agent")
+
+
+def save(name, value):
+    (host.ROOT / name).write_text(json.dumps(value))
+    return name
+
+
+def unpacked(archive):
+    directory = Path(tempfile.mkdtemp(dir=host.ROOT))
+    host.run("tar", "-xf", str(archive), "-C", str(directory))
+    return directory
+
+
+def count_rows(directory):
+    with closing(sqlite3.connect(directory / "db")) as db:
+        assert db.execute("pragma integrity_check").fetchall() == [("ok",)]
+        n_rows, last = db.execute("select count(*), max(n) from t").fetchone()
+    assert n_rows == last
+    return n_rows
+
+
+def app(name, command, paths=("data",), node="two"):
+    mounts = [{"containerPath": it, "mode": "RW", "persistent": {"size": 64}} for it in paths]
+    container = {"type": "MESOS", "volumes": mounts}
+    return {"id": name, "cmd": command, "cpus": 0.5, "mem": 128, "container": container, "constraints": [["hostname", "IS", node]]}
+
+
+def project(name, /, **volume):
+    """Each start adds a line to the file `starts` in its volume."""
+    command = ["sh", "-c", "echo x >> /data/starts; trap exit TERM; while sleep 0.1; do :; done"]
+    service = {"image": image.name("plain"), "command": command, "restart": "always", "volumes": ["data:/data"]}
+    return save(f"{name}.yml", {"name": name, "services": {"db": service}, "volumes": {"data": volume}})
+
+
+def wait_for_text(name, path, text):
+    host.wait_until(f"{text!r} in {name}", lambda: attempt("task", "exec", name, "--", "cat", path) == (0, text))
+
+
+class Cluster(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        stack = cls.enterClassContext(ExitStack())
+        DISK.mkdir()
+        host.run("mkfs.ext4", "-q", f"{DISK}.img", "400M")
+        host.run("mount", "-o", "loop,errors=remount-ro", f"{DISK}.img", str(DISK))
+        stack.enter_context(image.served())
+        stack.enter_context(host.daemon("master", [ALLOT, "master", f"--data={host.ROOT}/master"], "ready master"))
+        stack.enter_context(agent("two", host.ROOT / "two"))
+        stack.enter_context(host.daemon("services", [ALLOT, "services"], "ready services"))
+
+    def start_writer(self, name, mode, node="two"):
+        """Returns a function that reads the last acknowledged row."""
+        ledger = host.VOLUMES / name
+        (host.VOLUMES / f"{name}.py").write_text(WRITER % (mode, ledger))
+        allot("app", "add", save("app.json", app(f"/{name}", f"python3 {ledger}.py; true", ("data", "log"), node)), "--wait")
+        host.wait_until("rows", ledger.exists)
+        return lambda: int(ledger.read_text())
+
+    def test_an_export_has_every_acknowledged_row_of_a_running_database(self):
+        for mode in ("wal", "delete"):
+            acknowledged, series = self.start_writer(mode, mode), host.ROOT / f"backups-{mode}"
+            self.assertIn(f"of /{mode}", attempt("status")[1])
+            for _ in range(4):
+                before = acknowledged()
+                said = allot("volume", "export", f"/{mode}", series, "--keep", 2, "--freeze", "100s")
+                log, data = sorted(re.findall(r" to (\S+\.tar); its tasks were frozen", said), key=lambda it: "_data_" in it)
+                n_rows, n_logged = count_rows(unpacked(data)), int((unpacked(log) / "count").read_text())
+                self.assertTrue(before <= n_logged <= n_rows <= n_logged + 1, (before, n_logged, n_rows))
+                host.wait_until("more rows", lambda n=n_rows + 300, read=acknowledged: read() > n)
+            self.assertTrue(all(len(list(it.iterdir())) <= 2 for it in series.iterdir()))
+            self.assertNotIn(f"of /{mode}", attempt("status")[1])
+
+            kept = sorted(series.glob("*/*"))
+            code, said = attempt("volume", "export", f"/{mode}", series, "--keep", 1, "--freeze", "1us", "--after", "touch ended")
+            self.assertTrue(code and "--freeze" in said and sorted(series.glob("*/*")) == kept, said)
+            allot("task", "exec", mode, "--", "test", "-e", "ended")
+            host.wait_until("rows after a failure", lambda n=acknowledged(), read=acknowledged: read() > n)
+            allot("app", "rm", mode, "--wait")
+
+    def test_every_command_names_the_data_that_it_destroys_and_that_can_be_restored(self):
+        def wipe(name):
+            url = re.search(r"ready services (?:http://)?(\S+)", (host.ROOT / "services.log").read_text())[1]
+            return urlopen(Request(f"http://{url}/v2/apps{name}/tasks?wipe=true", method="DELETE")).read().decode()
+
+        def when_stopped(name, *words):
+            allot("app", "scale", name, 0, "--wait")
+            return allot("volume", *words)
+
+        host.run("tar", "-cf", str(host.ROOT / "other.tar"), "-C", "/etc", "hostname")
+        commands = [
+            lambda name: allot("app", "rm", name),
+            lambda name: allot("app", "rm", "--group", name[:-3]),
+            lambda name: allot("app", "update", name[:-3], save("group.json", {"apps": []})),
+            wipe,
+            lambda name: when_stopped(name, "rm", name, "--force"),
+            lambda name: when_stopped(name, "import", name, "other.tar", "--replace"),
+        ]
+        allot("app", "add", save("app.json", app("/heir", "sleep 999")), "--wait")
+        allot("app", "scale", "/heir", 0, "--wait")
+        for number, command in enumerate(commands):
+            name, text = f"/group{number}/db", f"{random.Random(number).random()}\n"
+            allot("app", "add", save("app.json", app(name, f"echo '{text[:-1]}' > data/rows; sleep 999")), "--wait")
+            wait_for_text(name, "data/rows", text)
+            (volume,) = (it["id"] for it in volumes() if it["owner"] == name)
+            self.assertIn(volume, allot("app", "rm", name, "--dry-run"))
+            self.assertIn(volume, command(name))
+
+            def kept(prefix=volume):
+                return [it["id"] for it in volumes("--destroyed") if it["id"].startswith(prefix)]
+
+            host.wait_until("the destruction", kept)
+            allot("volume", "restore", *kept(), "--into", "/heir", "--replace")
+            allot("volume", "export", "/heir", "heir.tar")
+            self.assertEqual((unpacked(host.ROOT / "heir.tar") / "rows").read_text(), text)
+            allot("volume", "rm", *kept())
+            self.assertEqual(kept(), [])
+
+    def test_a_named_volume_outlives_its_app_its_removal_and_its_node(self):
+        with agent("three", host.ROOT / "three"):
+            allot("node", "deactivate", "two")
+            allot("app", "import", project("shop"), "--wait")
+            allot("node", "activate", "two")
+            wait_for_text("/shop/db", "/data/starts", "x\n")
+            self.assertIn("shop_data, which keeps its data", allot("app", "rm", "/shop/db", "--wait"))
+            self.assertIn("0/shop_data", allot("volume", "list", "--orphans"))
+            allot("volume", "rm", "shop_data")
+            code, said = attempt("app", "import", project("blog", external=True, name="shop_data"))
+            self.assertTrue(code and "no agent has it" in said, said)
+            allot("volume", "restore", *(it["id"] for it in volumes("--destroyed") if "shop_data" in it["id"]))
+            allot("app", "import", "blog.yml", "--wait")
+            wait_for_text("/blog/db", "/data/starts", "x\n" * 2)
+            allot("volume", "export", "/blog/db", "blog.tar", "--no-freeze", "--before", "echo saved | tee -a /data/starts")
+            allot("app", "scale", "/blog/db", 0, "--wait")
+        allot("node", "rm", "three")
+        host.wait_until("the loss", lambda: any(it["state"] == "missing" for it in volumes()))
+        allot("app", "scale", "/blog/db", 1)
+        allot("volume", "import", "/blog/db", "blog.tar", "--to", "two")
+        wait_for_text("/blog/db", "/data/starts", "x\nx\nsaved\nx\n")
+
+    def test_volumes_are_rescued_from_a_disk_that_has_turned_read_only(self):
+        with agent("one", DISK):
+            acknowledged = self.start_writer("sick", "delete", "one")
+            (volume,) = (it["id"] for it in volumes() if it["owner"] == "/sick" and "#data#" in it["id"])
+            code, said = attempt("volume", "export", volume, "sick.tar", "--work-dir", DISK)
+            self.assertTrue(code and "uses the volume" in said, said)
+            pids = host.run("pgrep", "-f", "^python3 .*sick.py").split()
+            os.kill(int(*pids), signal.SIGSTOP)
+            device = Path(host.run("findmnt", "-no", "SOURCE", str(DISK)).strip()).name
+            Path(f"/sys/fs/ext4/{device}/trigger_fs_error").write_text("test")
+            allot("volume", "export", volume, "with-agent.tar")
+            allot("app", "scale", "/sick", 0, "--wait")
+            self.assertFalse(Path("/proc", *pids).exists())
+            allot("volume", "export", volume, "stopped.tar")
+        allot("volume", "export", volume, "without.tar", "--work-dir", DISK)
+        for archive in ("with-agent.tar", "stopped.tar", "without.tar"):
+            self.assertGreaterEqual(count_rows(unpacked(host.ROOT / archive)), acknowledged())
+        allot("node", "rm", "one")
+
+
+if __name__ == "__main__":
+    host.isolate()
+    ALLOT = sys.argv[2]
+    unittest.main(argv=["backups", *sys.argv[3:]])

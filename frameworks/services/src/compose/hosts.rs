@@ -1,0 +1,330 @@
+//! Sends services to the agents that have their data, and rejects those that would get an empty
+//! directory in its place.
+//!
+//! The import asks the agents what they have. Once a service has used a source, the framework keeps it
+//! with that one.
+
+use std::collections::BTreeSet;
+
+use super::defaults::Dialect;
+use super::error::ClusterImportError;
+use super::fields::ComposeWarnings;
+use super::service::ComposeService;
+use super::{Project, label};
+use crate::core::data::LocalSource;
+use crate::core::options::{DATA_ABANDON, DATA_HOSTS};
+use crate::core::storage::{AgentData, AppPlace, GroupStorage};
+
+/// The label names at most this many hosts.
+const HOSTS_MAX: usize = 100;
+
+/// Positions in [`GroupStorage::agents`].
+type Agents = BTreeSet<usize>;
+
+/// Something that limits a service to some agents.
+struct Tie<'a> {
+    service: &'a str,
+    data: String,
+    agents: Agents,
+    /// The service has not had this data before.
+    is_new: bool,
+}
+
+fn key_of(source: &LocalSource) -> String {
+    match source {
+        LocalSource::HostPath(path) => path.to_string_lossy().into_owned(),
+        LocalSource::NamedVolume(name) => name.clone(),
+    }
+}
+
+impl GroupStorage {
+    fn select(&self, is_wanted: impl Fn(&AgentData) -> bool) -> Agents {
+        let all = self.agents.iter().enumerate();
+        all.filter(|(_, it)| is_wanted(it))
+            .map(|(index, _)| index)
+            .collect()
+    }
+
+    /// Those that have files in it, or else those that have it at all.
+    fn holders(&self, source: &LocalSource) -> Agents {
+        let key = key_of(source);
+        let with_data = self.select(|it| it.with_data.contains(&key));
+        match with_data.is_empty() {
+            true => self.select(|it| it.empty.contains(&key)),
+            false => with_data,
+        }
+    }
+
+    fn hosts(&self, agents: &Agents) -> String {
+        let hosts = BTreeSet::from_iter(agents.iter().map(|it| &*self.agents[*it].host));
+        let shown = hosts
+            .iter()
+            .copied()
+            .take(3)
+            .chain((hosts.len() > 3).then_some("…"));
+        Vec::from_iter(shown).join(", ")
+    }
+
+    fn is_shared(&self, source: &LocalSource) -> bool {
+        let mut shared = self.shared_paths.iter();
+        matches!(source, LocalSource::HostPath(path) if shared.any(|it| path.starts_with(it)))
+    }
+}
+
+impl ComposeService {
+    fn is_placed_by_file(&self) -> bool {
+        self.is_global() || self.app["constraints"].is_array()
+    }
+
+    fn place<'a>(&self, project: &Project<'a>) -> Option<&'a AppPlace> {
+        project.present.places.get(&label(&self.name))
+    }
+
+    fn has_had(&self, source: &LocalSource, project: &Project<'_>) -> bool {
+        self.place(project)
+            .is_some_and(|it| it.used.contains(source))
+    }
+
+    /// The data that keeps it on the agents where it has run.
+    fn own_tie(&self, project: &Project<'_>) -> Option<Tie<'_>> {
+        let (place, present) = (self.place(project)?, project.present);
+        let kept = self
+            .mounted_sources()
+            .find(|it| place.local_data.contains(it) && !present.is_shared(it));
+        let data = kept.map(|it| it.to_string());
+        let data = data.or_else(|| {
+            place
+                .has_persistent
+                .then(|| "a persistent volume".to_owned())
+        })?;
+        let mut agents = present.select(|it| place.agents.contains(&it.id));
+        if agents.is_empty() {
+            agents = present.select(|it| place.hosts.contains(&it.host));
+        }
+        Some(Tie {
+            service: &self.name,
+            data,
+            agents,
+            is_new: false,
+        })
+    }
+
+    fn ties(&self, project: &Project<'_>) -> Vec<Tie<'_>> {
+        let (present, mut ties) = (project.present, Vec::from_iter(self.own_tie(project)));
+        for source in self.mounted_sources() {
+            let is_tied = self
+                .place(project)
+                .is_some_and(|it| it.local_data.contains(&source));
+            // Under Swarm, each host has its own copy of a volume.
+            let is_per_host = self.is_placed_by_file()
+                && source.volume_name().is_some()
+                && !project.storage.is_external(&source);
+            let agents = present.holders(&source);
+            if !is_per_host && (!is_tied || ties.is_empty()) && agents.len() < present.agents.len()
+            {
+                let is_new = !self.has_had(&source, project);
+                ties.push(Tie {
+                    service: &self.name,
+                    data: source.to_string(),
+                    agents,
+                    is_new,
+                });
+            }
+        }
+        ties.retain(|it| !it.agents.is_empty());
+        ties
+    }
+}
+
+pub(super) fn place(
+    services: &mut [ComposeService],
+    project: &Project<'_>,
+    notes: &ComposeWarnings,
+) -> Result<(), ClusterImportError> {
+    if project.present.agents.is_empty() {
+        return Ok(());
+    }
+    for service in services.iter() {
+        let mut new = service
+            .mounted_sources()
+            .filter(|it| !service.has_had(it, project));
+        new.try_for_each(|source| check_source(service, &source, project, notes))?;
+    }
+    let mut unplaced = Vec::from_iter(
+        services
+            .iter_mut()
+            .filter(|it| !it.is_global() && it.host.is_none()),
+    );
+    while let Some(first) = unplaced.pop() {
+        let (mut together, mut next) = (vec![first], 0);
+        while let Some(service) = together.get(next).filter(|it| !it.is_placed_by_file()) {
+            let sources = Vec::from_iter(
+                service
+                    .mounted_sources()
+                    .filter(|it| !project.present.is_shared(it)),
+            );
+            let shares = |other: &mut &mut ComposeService| {
+                !other.is_placed_by_file()
+                    && other
+                        .mounted_sources()
+                        .any(|it| sources.iter().any(|own| own.overlaps(&it)))
+            };
+            together.extend(unplaced.extract_if(.., shares));
+            next += 1;
+        }
+        place_together(&mut together, project, notes)?;
+    }
+    Ok(())
+}
+
+/// An error, or with `--force` a note.
+fn reject(
+    (service, data): (&str, &str),
+    (cause, fix): (String, String),
+    project: &Project<'_>,
+    notes: &ComposeWarnings,
+) -> Result<(), ClusterImportError> {
+    if project.present.is_forced {
+        notes.add(format!(
+            "services.{service} may start without the files of {data}, because {cause}"
+        ));
+        return Ok(());
+    }
+    let (service, data) = (service.to_owned(), data.to_owned());
+    Err(ClusterImportError::DataUnavailable {
+        service,
+        data,
+        cause,
+        fix,
+    })
+}
+
+/// Checks a source that a service has not had before.
+fn check_source(
+    service: &ComposeService,
+    source: &LocalSource,
+    project: &Project<'_>,
+    notes: &ComposeWarnings,
+) -> Result<(), ClusterImportError> {
+    let (present, data) = (project.present, source.to_string());
+    let (holders, silent) = (present.holders(source), present.select(|it| it.is_silent));
+    let is_adopted = service
+        .adoptions
+        .iter()
+        .any(|it| it.split('=').next() == source.volume_name());
+    let is_external = project.storage.is_external(source) && !is_adopted;
+    let subject = (&*service.name, &*data);
+    if let Some(host) = service.host.as_ref().filter(|_| !holders.is_empty())
+        && holders.is_disjoint(&present.select(|it| it.host == *host))
+    {
+        notes.add(format!(
+            "services.{} gets an empty directory for {data} on {host}, to which its constraint ties it; the data is on {}",
+            service.name,
+            present.hosts(&holders)
+        ));
+    }
+    if !holders.is_empty() || (present.used.contains(source) && !silent.is_empty()) {
+        return Ok(());
+    }
+    let may_have_it = present.select(|agent| match source {
+        LocalSource::HostPath(path) => {
+            agent.is_silent
+                && agent.allows(path)
+                && service.written_sources().any(|it| it == *source)
+        }
+        LocalSource::NamedVolume(_) => agent.is_silent && is_external,
+    });
+    if !may_have_it.is_empty() {
+        let cause = format!(
+            "it may be on {}, whose agent does not respond",
+            present.hosts(&may_have_it)
+        );
+        return reject(
+            subject,
+            (cause, "bring that agent back".to_owned()),
+            project,
+            notes,
+        );
+    }
+    match project.dialect {
+        _ if !is_external => Ok(()),
+        Dialect::Swarm => {
+            notes.add(format!(
+                "services.{}: no agent has {data}, so it is created empty, as under Swarm",
+                service.name
+            ));
+            Ok(())
+        }
+        Dialect::Compose => {
+            let cause = "it is external, and no agent has it for your team".to_owned();
+            let fix =
+                "check its name in `allot volume list`, and first import the project that has it"
+                    .to_owned();
+            reject(subject, (cause, fix), project, notes)
+        }
+    }
+}
+
+/// Gives services that share data the agents that have all of it.
+fn place_together(
+    services: &mut [&mut ComposeService],
+    project: &Project<'_>,
+    notes: &ComposeWarnings,
+) -> Result<(), ClusterImportError> {
+    let (present, mut ties) = (
+        project.present,
+        Vec::from_iter(services.iter().flat_map(|it| it.ties(project))),
+    );
+    ties.sort_by_key(|it| it.is_new);
+    let Some((first, others)) = ties.split_first() else {
+        return Ok(());
+    };
+    let (mut agents, mut narrowest) = (first.agents.clone(), first);
+    for tie in others {
+        if !agents.is_disjoint(&tie.agents) {
+            narrowest = if agents.is_subset(&tie.agents) {
+                narrowest
+            } else {
+                tie
+            };
+            agents.retain(|it| tie.agents.contains(it));
+        } else if tie.is_new {
+            let (here, there) = (present.hosts(&agents), present.hosts(&tie.agents));
+            let cause = format!(
+                "that is on {there}, and services.{} has {} on {here}",
+                narrowest.service, narrowest.data
+            );
+            let fix = "bring both to one host; `allot volume move` moves a volume whose apps are scaled to 0".to_owned();
+            reject((tie.service, &tie.data), (cause, fix), project, notes)?;
+        }
+    }
+    let (data, hosts) = (narrowest.data.clone(), present.hosts(&agents));
+    let is_ambiguous = |agent: &AgentData| present.select(|it| it.host == agent.host).len() > 1;
+    let chosen = agents.iter().take(HOSTS_MAX).map(|it| &present.agents[*it]);
+    let names = Vec::from_iter(
+        chosen
+            .clone()
+            .map(|it| if is_ambiguous(it) { &*it.id } else { &*it.host }),
+    );
+    for service in services
+        .iter_mut()
+        .filter(|it| it.own_tie(project).is_none())
+    {
+        notes.add(format!(
+            "services.{} starts on {hosts}, where {data} is",
+            service.name
+        ));
+        service.default_label(DATA_HOSTS, &names.join(","));
+        // It mounts nothing that it has had on its earlier hosts.
+        let earlier = service.place(project).into_iter().flat_map(|it| &it.hosts);
+        let left = Vec::from_iter(
+            earlier
+                .filter(|host| chosen.clone().all(|it| it.host != **host))
+                .cloned(),
+        );
+        if !left.is_empty() {
+            service.default_label(DATA_ABANDON, &left.join(","));
+        }
+    }
+    Ok(())
+}

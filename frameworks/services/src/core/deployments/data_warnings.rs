@@ -1,0 +1,113 @@
+//! Names the data that a change destroys or leaves behind.
+
+use std::collections::BTreeSet;
+
+use crate::core::ServicesCore;
+use crate::core::app::AppDefinition;
+use crate::core::change::AppTarget;
+use crate::core::container::DiskKind;
+use crate::core::id::{AppId, InstanceId};
+use crate::core::resident::volume_id;
+use crate::core::response::Warning;
+
+/// A warning names at most this many volumes.
+const VOLUMES_MAX: usize = 10;
+
+fn warning(app: &AppId, message: String) -> Warning {
+    let path = app.to_string();
+    Warning { path, message }
+}
+
+impl ServicesCore {
+    /// Call this before the change is applied.
+    pub(in crate::core) fn data_warnings_for(
+        &self,
+        id: &AppId,
+        target: &AppTarget,
+    ) -> Vec<Warning> {
+        let (destroyed, next) = match target {
+            AppTarget::Deleted => (self.destruction_warning(id, |_| true), None),
+            AppTarget::Defined { app, .. } => (None, Some(&**app)),
+        };
+        destroyed
+            .into_iter()
+            .chain(self.unmounted_warning(id, next))
+            .collect()
+    }
+
+    /// The persistent volumes of these instances, which are about to be destroyed.
+    pub(in crate::core) fn destruction_warning(
+        &self,
+        app: &AppId,
+        is_affected: impl Fn(&InstanceId) -> bool,
+    ) -> Option<Warning> {
+        let mut names = Vec::new();
+        for (id, location) in self
+            .volume_holders(app)
+            .into_iter()
+            .filter(|it| is_affected(it.0))
+        {
+            let paths = self
+                .holdings
+                .get(id)
+                .into_iter()
+                .flat_map(|it| it.volumes.keys());
+            names.extend(
+                paths
+                    .filter(|it| self.adopter_of(id, it).is_none())
+                    .map(|path| {
+                        let host = self.location_on(&location.agent).host;
+                        format!("{} on {host}", volume_id(&self.settings.name, id, path))
+                    }),
+            );
+        }
+        if names.len() > VOLUMES_MAX {
+            let n_more = names.drain(VOLUMES_MAX..).count();
+            names.push(format!("and {n_more} more"));
+        }
+        let mut volumes = self.apps.get(app)?.spec.persistent_volumes();
+        let copy = match volumes.any(|(_, it)| it.kind == DiskKind::Mount) {
+            true => {
+                "a MOUNT disk is emptied at once, and `allot volume list --destroyed` shows the others"
+            }
+            false => {
+                "`allot volume list --destroyed` shows how long you can restore it, by default 7 days"
+            }
+        };
+        (!names.is_empty()).then(|| {
+            warning(
+                app,
+                format!("this destroys the data in {}; {copy}", names.join(", ")),
+            )
+        })
+    }
+
+    /// The named volumes that an app stops mounting.
+    fn unmounted_warning(&self, id: &AppId, next: Option<&AppDefinition>) -> Option<Warning> {
+        let current = self
+            .apps
+            .get(id)
+            .map(|it| &*it.spec)
+            .filter(|_| self.data_records.contains_key(id))?;
+        let names = current
+            .all_sources()
+            .filter_map(|it| Some(it.volume_name()?.to_owned()));
+        let left = |name: &String| {
+            self.has_used_named(id, name) && next.is_none_or(|it| !it.mounts_named(name))
+        };
+        let names = Vec::from_iter(BTreeSet::from_iter(names.filter(left))).join(", ");
+        let message = format!(
+            "no longer mounts the volume {names}, which keeps its data until you run `allot volume rm`"
+        );
+        (!names.is_empty()).then(|| warning(id, message))
+    }
+
+    pub(in crate::core) fn dropped_volume_warning(&self, app: &AppDefinition) -> Option<Warning> {
+        let dropped = Vec::from_iter(self.dropped_volumes(app)).join(", ");
+        let message = format!(
+            "no longer mounts the persistent volume {dropped}; the data is kept until the app is \
+             deleted, and returns if you add that name again"
+        );
+        (!dropped.is_empty()).then(|| warning(&app.id, message))
+    }
+}

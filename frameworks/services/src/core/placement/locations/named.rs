@@ -1,0 +1,180 @@
+//! Named volumes as objects: the apps that use each, and the host user under whom an agent stores it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use allotment_framework_sdk::runtime::volumes::VolumeClaim;
+use allotment_types::AgentId;
+
+use super::{AppDataRecord, DataLocation};
+use crate::core::ServicesCore;
+use crate::core::app::AppDefinition;
+use crate::core::constraint::ConstraintFields;
+use crate::core::data::{self, LocalSource};
+use crate::core::id::AppId;
+
+const PREFIX: &str = "named:";
+
+/// A named volume on one agent. As the instance of a claim, it is `named:NAME@AGENT[@HOST_USER]`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct NamedVolumeCopy<'a> {
+    pub(crate) name: &'a str,
+    agent: &'a str,
+    /// `None` stands for any.
+    pub(crate) host_user: Option<&'a str>,
+}
+
+impl<'a> NamedVolumeCopy<'a> {
+    pub(crate) fn parse(instance: &'a str) -> Option<Self> {
+        let mut parts = instance.strip_prefix(PREFIX)?.splitn(3, '@');
+        Some(Self {
+            name: parts.next()?,
+            agent: parts.next()?,
+            host_user: parts.next(),
+        })
+    }
+
+    fn is_of(self, record: &AppDataRecord) -> bool {
+        let users = self.host_user.zip(record.host_user.as_deref());
+        record
+            .sources
+            .contains(&LocalSource::NamedVolume(self.name.to_owned()))
+            && users.is_none_or(|(one, other)| one == other)
+    }
+}
+
+impl DataLocation {
+    fn agent_of(&self, name: &str) -> &str {
+        self.moved.get(name).unwrap_or(&self.agent)
+    }
+
+    /// Follows a named volume to another agent, once the app's other `sources` are there too.
+    fn follow(&mut self, sources: &BTreeSet<LocalSource>, from: NamedVolumeCopy<'_>, to: &Self) {
+        if self.agent_of(from.name) != from.agent {
+            return;
+        }
+        self.moved.insert(from.name.to_owned(), to.agent.clone());
+        self.moved.retain(|_, agent| *agent != self.agent);
+        let has_arrived = |it: &LocalSource| {
+            it.volume_name().and_then(|it| self.moved.get(it)) == Some(&to.agent)
+        };
+        if sources.iter().all(has_arrived) {
+            self.clone_from(to);
+        }
+    }
+}
+
+impl ServicesCore {
+    /// One claim for each named volume that apps need on an agent. Its id lacks the uid.
+    pub(crate) fn named_volume_claims(&self) -> Vec<VolumeClaim> {
+        let mut users: BTreeMap<NamedVolumeCopy<'_>, Vec<&AppDefinition>> = BTreeMap::new();
+        for (id, record) in &self.data_records {
+            let Some(app) = self.apps.get(id).map(|it| &*it.spec) else {
+                continue;
+            };
+            // An app with slots has a volume of another name for each.
+            let mounted = Vec::from_iter(app.parameters().map(|it| &it.value));
+            let names = record.sources.iter().filter_map(LocalSource::volume_name);
+            for name in names
+                .filter(|name| app.mounts_named(name) && mounted.iter().any(|it| it.contains(name)))
+            {
+                for agent in
+                    BTreeSet::from_iter(record.locations.iter().map(|it| it.agent_of(name)))
+                {
+                    let host_user = record.host_user.as_deref();
+                    users
+                        .entry(NamedVolumeCopy {
+                            name,
+                            agent,
+                            host_user,
+                        })
+                        .or_default()
+                        .push(app);
+                }
+            }
+        }
+        let claims = users.into_iter().map(|(volume, apps)| {
+            let (NamedVolumeCopy { name, agent, .. }, mut claim) = (volume, VolumeClaim::default());
+            (claim.id, claim.agent) = (name.to_owned(), agent.to_owned());
+            claim.role = self.role_of(apps[0]).to_string();
+            claim.owner = Vec::from_iter(apps.iter().map(|it| it.id.as_str())).join(", ");
+            claim.instance = format!("{PREFIX}{name}@{agent}");
+            claim
+                .instance
+                .extend(volume.host_user.map(|it| format!("@{it}")));
+            claim
+        });
+        claims.collect()
+    }
+
+    /// Lets the apps that have a named volume follow it to another agent. Without one, those that have
+    /// nothing else on its agent may start anywhere.
+    pub(in crate::core) fn relocate_named_volume(
+        &mut self,
+        volume: NamedVolumeCopy<'_>,
+        to: Option<&AgentId>,
+    ) {
+        let agents = &self.scheduler.plan().agents;
+        let is_lost = !agents.keys().any(|it| it.as_str() == volume.agent);
+        let fields = to
+            .and_then(|it| agents.get(it))
+            .map(|it| ConstraintFields::of(it));
+        let to = to.map(|it| self.location_on(it));
+        let users = self.data_records.iter().filter(|(_, it)| volume.is_of(it));
+        for (app, mut record) in Vec::from_iter(users.map(|(app, it)| (app.clone(), it.clone()))) {
+            let mut sources = record.sources.clone();
+            sources.retain(|it| {
+                !fields
+                    .as_ref()
+                    .is_some_and(|agent| data::is_shared_by(&[it.clone()].into(), agent))
+            });
+            let stays = |it: &DataLocation| {
+                it.agent_of(volume.name) != volume.agent || (!is_lost && sources.len() > 1)
+            };
+            match &to {
+                Some(to) => (record.locations.iter_mut().chain(record.slots.values_mut()))
+                    .for_each(|it| it.follow(&sources, volume, to)),
+                None => {
+                    record.locations.retain(stays);
+                    record.slots.retain(|_, it| stays(it));
+                }
+            }
+            self.save_data_record(&app, Some(record));
+            self.app_demands.remove(&app);
+            self.dirty.insert(app);
+            self.scheduler.wake();
+        }
+    }
+
+    /// The host user who has the data of an app's named volumes, if there is any yet.
+    pub(in crate::core) fn host_user_of_data(&self, app: &AppDefinition) -> Option<String> {
+        let named = BTreeSet::from_iter(app.all_sources().filter(|it| it.volume_name().is_some()));
+        let has_data = |record: &&AppDataRecord| {
+            record.used.iter().any(|it| it.volume_name().is_some())
+                && record.locations.iter().any(|it| !it.is_abandoned_by(app))
+        };
+        let own = self
+            .data_records
+            .get(&app.id)
+            .filter(|it| it.deleted_at.is_none());
+        let related = self.related_records(&app.id, &named).map(|(_, it)| it);
+        let recorded = own.into_iter().chain(related).find(has_data);
+        let of_app = |id: &AppId| Some(self.host_user_of(&self.apps.get(id)?.spec));
+        let adopted = || {
+            app.adoptions()
+                .find(|it| !self.adoption_sources(it).is_empty())
+        };
+        // A first task may be starting, and has no location yet.
+        let is_starting = self.instances_of(&app.id).any(|it| {
+            it.task.is_some()
+                && named
+                    .iter()
+                    .any(|name| it.app.all_sources().any(|it| it == *name))
+        });
+        (recorded.and_then(|it| it.host_user.clone()))
+            .or_else(|| of_app(&adopted()?.app))
+            .or_else(|| {
+                of_app(&app.id)
+                    .filter(|_| is_starting && own.is_none_or(|it| it.locations.is_empty()))
+            })
+    }
+}
