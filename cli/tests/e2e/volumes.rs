@@ -83,7 +83,10 @@ fn an_app_never_starts_on_an_empty_volume_unless_its_data_is_abandoned() {
     site.has_started_on(&[first, first]);
 
     site.ok("allot volume export alpha/db - | tar -xO ./log | grep -c . | grep -x 2");
-    site.fails("allot volume rm alpha/db --force", "may still use the volume");
+    site.fails(
+        "allot volume rm alpha/db --force",
+        "may still use the volume",
+    );
     let warning = site.ok(&format!("allot node drain {first} --immediate --wait 2>&1"));
     assert!(warning.contains("has volumes (1): /alpha/db"), "{warning}");
     site.until("allot why /alpha/db", "allot volume move");

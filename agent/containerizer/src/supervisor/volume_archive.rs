@@ -37,7 +37,7 @@ fn invalid(message: impl Into<String>) -> io::Error {
 fn xattrs(path: &Path) -> io::Result<PaxExtensions> {
     // Most files have none, and need no buffer.
     if matches!(
-        listxattr(path, &mut [0_u8; 0][..]),
+        listxattr(path, &mut [0_u8; 1][..]),
         Ok(0) | Err(Errno::NOTSUP)
     ) {
         return Ok(Vec::new());

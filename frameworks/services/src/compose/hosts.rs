@@ -88,19 +88,29 @@ impl ComposeService {
     /// The data that keeps it on the agents where it has run.
     fn own_tie(&self, project: &Project<'_>) -> Option<Tie<'_>> {
         let (place, present) = (self.place(project)?, project.present);
+        let mut agents = present.select(|it| place.agents.contains(&it.id));
+        if agents.is_empty() {
+            agents = present.select(|it| place.hosts.contains(&it.host));
+        }
+        // The volume of a deleted app may have been restored on another host.
+        let has_left = |source: &LocalSource| {
+            let holders = present.holders(source);
+            source.volume_name().is_some()
+                && !present.apps.contains_key(&label(&self.name))
+                && !holders.is_empty()
+                && agents
+                    .iter()
+                    .all(|it| !holders.contains(it) && !present.agents[*it].is_silent)
+        };
         let kept = self
             .mounted_sources()
-            .find(|it| place.local_data.contains(it) && !present.is_shared(it));
+            .find(|it| place.local_data.contains(it) && !present.is_shared(it) && !has_left(it));
         let data = kept.map(|it| it.to_string());
         let data = data.or_else(|| {
             place
                 .has_persistent
                 .then(|| "a persistent volume".to_owned())
         })?;
-        let mut agents = present.select(|it| place.agents.contains(&it.id));
-        if agents.is_empty() {
-            agents = present.select(|it| place.hosts.contains(&it.host));
-        }
         Some(Tie {
             service: &self.name,
             data,

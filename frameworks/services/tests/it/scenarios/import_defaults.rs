@@ -180,6 +180,7 @@ fn the_options_of_a_driver_never_hide_data_or_give_an_empty_directory() {
     deploy(&mut w, &file("{}"));
     w.settle();
     for file in [&bind, &nfs] {
-        assert_eq!(first_volume(&w, file).unwrap()["containerPath"], "d");
+        let imported = import(&w, file, &with_volume(), false).unwrap();
+        assert!(imported.group.to_string().contains("shop_d:/data"));
     }
 }

@@ -197,8 +197,7 @@ fn edit_randomly(seed: u64, n_earlier: u64) {
 
 #[test]
 fn a_service_keeps_its_data_when_volumes_are_added_dropped_and_shared() {
-    (0..std::env::var("NSEEDS").map_or(18, |it| it.parse().unwrap()))
-        .for_each(|seed| edit_randomly(seed, seed % 9));
+    (0..18).for_each(|seed| edit_randomly(seed, seed % 9));
     HARD_SEEDS
         .into_iter()
         .for_each(|seed| edit_randomly(seed, 8));

@@ -48,18 +48,26 @@ impl DataPlacement {
                     ),
                 ))
             }
-            Self::Only { sources, locations } => Some((
-                format!(
+            Self::Only { sources, locations } => {
+                let names =
+                    Option::<Vec<_>>::from_iter(sources.iter().map(LocalSource::volume_name));
+                let fix = match names.as_deref() {
+                    Some([name, ..]) => format!(
+                        "run `allot volume move {name} --to NODE`; if its node is lost, run `allot node rm`, \
+                         and then `allot volume import {name} FILE --to NODE` or `allot volume rm {name} --force`"
+                    ),
+                    _ => format!(
+                        "restore {} on another host, pin the app there, and add the label {DATA_ABANDON}={}",
+                        list(sources),
+                        hosts(locations).replace(", ", ",")
+                    ),
+                };
+                let cause = format!(
                     "its data is on {}, where no agent is available",
                     hosts(locations)
-                ),
-                format!(
-                    "bring that agent back; or restore {} on another host, pin the app there, and \
-                     add the label {DATA_ABANDON}={}",
-                    list(sources),
-                    hosts(locations).replace(", ", ",")
-                ),
-            )),
+                );
+                Some((cause, format!("bring that agent back; or {fix}")))
+            }
         }
     }
 
