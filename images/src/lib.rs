@@ -70,6 +70,10 @@ pub use self::{
 /// For Allotment's own crates. It is not offered, and may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    /// A task's variable with a JSON list of host paths. If the task mounts one that is missing, its
+    /// agent fails it instead of creating the directory.
+    pub const EXISTING_PATHS_VARIABLE: &str = "ALLOT_EXISTING_PATHS";
+
     use crate::{ImageReference, PullError, TagResolver};
 
     /// The JSON of the configuration of an image for this machine's platform.

@@ -219,6 +219,16 @@ async fn to_directory(
         .iter()
         .take(n_failures)
         .for_each(|it| output::print_error(it));
+    if selector.is_none() {
+        for path in crate::app::host_paths_with_data(ctx)
+            .await
+            .unwrap_or_default()
+        {
+            output::note(&format!(
+                "the host path {path} is not exported; back it up on its host"
+            ));
+        }
+    }
     if pending.is_empty() {
         output::note("there are no volumes");
     }
@@ -233,10 +243,11 @@ async fn to_directory(
             let (now, mut outputs) = (jiff::Timestamp::now(), Vec::new());
             for volume in together.iter().copied() {
                 volume.files()?;
-                outputs.push((
-                    volume,
-                    ArchiveOutput::open(&series::next_file(directory, volume, now)?)?,
-                ));
+                let file = series::next_file(directory, volume, now)?;
+                if args.keep.is_some() && all.last_backup(volume).is_none() {
+                    series::protect_predecessor(&file)?;
+                }
+                outputs.push((volume, ArchiveOutput::open(&file)?));
             }
             // A plain export would keep an owner that is between two tasks from starting.
             let needs_snapshot = !first.tasks.is_empty() || !first.claims.is_empty();

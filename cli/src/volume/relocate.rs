@@ -81,10 +81,13 @@ pub(super) async fn move_to(
             .with_context(unfinished)?;
     }
     for original in originals {
-        source
-            .destroy(ctx, original)
-            .await
-            .with_context(unfinished)?;
+        let destroyed = source.destroy(ctx, original).await;
+        destroyed.with_context(|| {
+            format!(
+                "its owner now uses {} on {host}, but the old copy stays on {} as an orphan",
+                volume.id, volume.node
+            )
+        })?;
     }
     report(ctx, "moved", &ids(&volumes), host)
 }

@@ -57,13 +57,33 @@ pub(super) fn next_file(
     Ok(directory.join(now.strftime(NAME_FORMAT).to_string()))
 }
 
+/// The other archives in the directory of `file`, oldest first.
+fn archives_beside(file: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let is_archive = |name: &str| DateTime::strptime(NAME_FORMAT, name).is_ok();
+    let entries = fs::read_dir(file.with_file_name(""))?.flatten();
+    let archives = entries.filter(|it| it.file_name().to_str().is_some_and(is_archive));
+    let mut others = Vec::from_iter(archives.map(|it| it.path()).filter(|it| it != file));
+    others.sort();
+    Ok(others)
+}
+
+/// Takes the last archive out of the series before a volume's first export. It is of an earlier volume
+/// with the same name, and may be the only copy of that one's data.
+pub(super) fn protect_predecessor(next: &Path) -> anyhow::Result<()> {
+    if let Some(last) = archives_beside(next)?.pop() {
+        let kept = last.with_extension("earlier.tar");
+        fs::rename(&last, &kept).with_context(|| format!("cannot rename {}", last.display()))?;
+        crate::output::note(&format!(
+            "the volume is not the one that was exported before, so {} stays until you delete it",
+            kept.display()
+        ));
+    }
+    Ok(())
+}
+
 /// Deletes the oldest archives beside `written`, which stays even if the clock was set back.
 pub(super) fn delete_expired(written: &Path, keep: NonZeroUsize) -> anyhow::Result<Vec<PathBuf>> {
-    let is_archive = |name: &str| DateTime::strptime(NAME_FORMAT, name).is_ok();
-    let entries = fs::read_dir(written.with_file_name(""))?.flatten();
-    let archives = entries.filter(|it| it.file_name().to_str().is_some_and(is_archive));
-    let mut expired = Vec::from_iter(archives.map(|it| it.path()).filter(|it| it != written));
-    expired.sort();
+    let mut expired = archives_beside(written)?;
     expired.truncate(expired.len().saturating_sub(keep.get() - 1));
     for file in &expired {
         fs::remove_file(file).with_context(|| format!("cannot delete {}", file.display()))?;

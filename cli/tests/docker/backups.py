@@ -55,7 +55,7 @@ def volumes(*flags):
 
 
 def agent(name, work_dir):
-    flags = [f"--hostname={name}", f"--work-dir={work_dir}", "--resources=cpus:8;mem:8192;disk:8192"]
+    flags = [f"--hostname={name}", f"--work-dir={work_dir}", "--resources=cpus:8;mem:8192;disk:8192", f"--host-path-volumes={host.VOLUMES}"]
     return host.daemon(name, [ALLOT, "agent", "--port=0", *flags], "ready agent")
 
 
@@ -84,10 +84,10 @@ def app(name, command, paths=("data",), node="two"):
     return {"id": name, "cmd": command, "cpus": 0.5, "mem": 128, "container": container, "constraints": [["hostname", "IS", node]]}
 
 
-def project(name, /, **volume):
+def project(name, source="data", /, **volume):
     """Each start adds a line to the file `starts` in its volume."""
     command = ["sh", "-c", "echo x >> /data/starts; trap exit TERM; while sleep 0.1; do :; done"]
-    service = {"image": image.name("plain"), "command": command, "restart": "always", "volumes": ["data:/data"]}
+    service = {"image": image.name("plain"), "command": command, "restart": "always", "volumes": [f"{source}:/data"]}
     return save(f"{name}.yml", {"name": name, "services": {"db": service}, "volumes": {"data": volume}})
 
 
@@ -195,6 +195,35 @@ class Cluster(unittest.TestCase):
         allot("app", "scale", "/blog/db", 1)
         allot("volume", "import", "/blog/db", "blog.tar", "--to", "two")
         wait_for_text("/blog/db", "/data/starts", "x\nx\nsaved\nx\n")
+
+        # The lost node returns with its stale copy, and is the only one that takes work.
+        with agent("three", host.ROOT / "three"):
+            host.wait_until("the stale copy", lambda: "0/shop_data" in allot("volume", "list", "--orphans"))
+            allot("node", "deactivate", "two")
+            self.assertIn("starts on two, where", allot("app", "import", project("news", name="shop_data")))
+            allot("node", "activate", "two")
+            wait_for_text("/news/db", "/data/starts", "x\nx\nsaved\nx\nx\n")
+        allot("node", "rm", "three")
+
+    def test_a_directory_with_data_is_never_replaced_by_an_empty_one_unnoticed(self):
+        path = host.VOLUMES / "wiki"
+        self.assertIn(f"no agent has {path}", allot("app", "import", project("wiki", path), "--wait"))
+        wait_for_text("/wiki/db", "/data/starts", "x\n")
+        self.assertIn(f"{path} of /wiki/db is not exported", attempt("volume", "export", "--all", "all")[1])
+        path.rename(f"{path}.away")
+        self.assertIn("had this app's data", attempt("app", "restart", "/wiki/db", "--wait")[1])
+        Path(f"{path}.away").rename(path)
+        allot("app", "restart", "/wiki/db", "--force", "--wait")
+        wait_for_text("/wiki/db", "/data/starts", "x\nx\n")
+        self.assertIn(f"no longer mounts {path}", allot("app", "import", project("wiki"), "--wait"))
+
+        wait_for_text("/wiki/db", "/data/starts", "x\n")
+        allot("volume", "export", "/wiki/db", "series", "--keep", 1)
+        allot("app", "scale", "/wiki/db", 0, "--wait")
+        allot("volume", "rm", "0/wiki_data")
+        self.assertIn("no longer exists", allot("app", "import", "wiki.yml", "--wait"))
+        allot("volume", "export", "/wiki/db", "series", "--keep", 1)
+        self.assertEqual(len(list(host.ROOT.glob("series/*/*.tar"))), 2)
 
     def test_volumes_are_rescued_from_a_disk_that_has_turned_read_only(self):
         with agent("one", DISK):

@@ -6,8 +6,7 @@ use crate::ClusterClient;
 use crate::view::pick;
 
 /// What to do about an agent that its disk keeps out of offers. Its report has no kind of fault.
-pub(crate) const DISK_ADVICE: &str =
-    "if that disk is full, delete files on it or enlarge it; otherwise check `dmesg` there";
+pub(crate) const DISK_ADVICE: &str = "if that disk is full, delete files on it or enlarge it; otherwise check `dmesg` there, and save its volumes with `allot volume export --all DIR --node NODE`";
 
 pub async fn agents(ctx: &ClusterClient) -> anyhow::Result<Vec<AgentView>> {
     let answer = ctx

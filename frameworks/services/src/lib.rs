@@ -24,6 +24,11 @@ pub mod internal {
     pub use crate::compose::error::ClusterImportError;
     use crate::compose::{ComposeContext, GroupStorage, Imported};
 
+    /// Whether a writable mount of this host path counts as data.
+    pub fn may_hold_data(path: &std::path::Path) -> bool {
+        crate::core::data::may_hold_data(path)
+    }
+
     /// Like [`crate::compose::import_into`], with an error of its own for data that is missing.
     pub fn import_for_cluster(
         bytes: &[u8],

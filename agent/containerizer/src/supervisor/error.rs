@@ -262,6 +262,10 @@ pub(crate) enum NetworkProvisionError {
 /// Why a persistent, external or shared volume cannot be prepared for a container.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VolumeProvisionError {
+    #[error(
+        "the host path {path} had this app's data, and is missing; mount or restore it, or create the directory to start empty"
+    )]
+    DataMissing { path: String },
     #[error(transparent)]
     Sealed(#[from] SealError),
     #[error(

@@ -141,7 +141,12 @@ impl LockedVolume {
     }
 
     pub fn set_seal(&self, seal: VolumeSeal) -> io::Result<()> {
-        let file = self.file.as_ref().ok_or(ErrorKind::ReadOnlyFilesystem)?;
+        let file = match &self.file {
+            Some(file) => file,
+            // A volume can be moved off a read-only disk, where no task can start on it.
+            None if seal != VolumeSeal::Incomplete => return Ok(()),
+            None => return Err(ErrorKind::ReadOnlyFilesystem.into()),
+        };
         // A crash cannot leave a one-byte write half done.
         file.write_all_at(i32::from(seal).to_string().as_bytes(), 0)?;
         file.sync_all()?;

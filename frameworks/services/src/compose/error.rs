@@ -99,7 +99,7 @@ pub enum ClusterImportError {
     #[error(transparent)]
     File(#[from] ComposeError),
     #[error(
-        "services.{service} would start without the files of {data}, because {cause}; {fix}, or pass --force to give it an empty directory"
+        "services.{service} could start without the files of {data}, because {cause}; {fix}, or pass --force to accept that"
     )]
     DataUnavailable {
         service: String,

@@ -4,7 +4,7 @@
 //! The import asks the agents what they have. Once a service has used a source, the framework keeps it
 //! with that one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::defaults::Dialect;
 use super::error::ClusterImportError;
@@ -45,8 +45,18 @@ impl GroupStorage {
             .collect()
     }
 
-    /// Those that have files in it, or else those that have it at all.
+    /// The agents and hosts on which apps use this named volume.
+    fn needed(&self, source: &LocalSource) -> Option<&BTreeMap<String, String>> {
+        self.needed_copies
+            .get(source.volume_name()?)
+            .filter(|it| !it.is_empty())
+    }
+
+    /// Those on which apps use it, or else those that have files in it, or else those that have it at all.
     fn holders(&self, source: &LocalSource) -> Agents {
+        if let Some(needed) = self.needed(source) {
+            return self.select(|it| needed.contains_key(&it.id));
+        }
         let key = key_of(source);
         let with_data = self.select(|it| it.with_data.contains(&key));
         match with_data.is_empty() {
@@ -155,10 +165,12 @@ pub(super) fn place(
         return Ok(());
     }
     for service in services.iter() {
-        let mut new = service
-            .mounted_sources()
-            .filter(|it| !service.has_had(it, project));
-        new.try_for_each(|source| check_source(service, &source, project, notes))?;
+        for source in service.mounted_sources() {
+            note_loss(service, &source, project, notes);
+            if !service.has_had(&source, project) {
+                check_source(service, &source, project, notes)?;
+            }
+        }
     }
     let mut unplaced = Vec::from_iter(
         services
@@ -209,6 +221,39 @@ fn reject(
     })
 }
 
+/// Says that a source is created, unless that is what a new named volume is expected to be.
+fn note_loss(
+    service: &ComposeService,
+    source: &LocalSource,
+    project: &Project<'_>,
+    notes: &ComposeWarnings,
+) {
+    let (present, key) = (project.present, key_of(source));
+    if present
+        .agents
+        .iter()
+        .any(|it| it.is_silent || it.with_data.contains(&key) || it.empty.contains(&key))
+    {
+        return;
+    }
+    // The agent refuses to create the path of a service that still exists.
+    let is_running =
+        service.has_had(source, project) && present.apps.contains_key(&label(&service.name));
+    let had_data = present
+        .places
+        .values()
+        .any(|it| it.local_data.contains(source));
+    match source {
+        LocalSource::NamedVolume(_) if had_data && present.needed(source).is_none() => notes.add(format!(
+            "{source} no longer exists, and is created empty; `allot volume list --destroyed` shows whether you can restore it"
+        )),
+        LocalSource::HostPath(path) if !is_running && present.agents.iter().any(|it| it.allows(path)) => {
+            notes.add(format!("no agent has {source}, so it is created empty"));
+        }
+        _ => {}
+    }
+}
+
 /// Checks a source that a service has not had before.
 fn check_source(
     service: &ComposeService,
@@ -232,6 +277,36 @@ fn check_source(
             service.name,
             present.hosts(&holders)
         ));
+    }
+    let is_per_host = service.is_placed_by_file() && !is_external;
+    if let Some(needed) = present
+        .needed(source)
+        .filter(|_| holders.is_empty() && !is_per_host)
+    {
+        let hosts = Vec::from_iter(needed.values().cloned()).join(", ");
+        let cause = format!("it was on {hosts}, which has left the cluster");
+        return reject(
+            subject,
+            (
+                cause,
+                "restore it with `allot volume import --to NODE`".to_owned(),
+            ),
+            project,
+            notes,
+        );
+    }
+    let is_unneeded = source.volume_name().is_some() && present.needed(source).is_none();
+    if is_unneeded
+        && holders.len() > 1
+        && !service.is_placed_by_file()
+        && !project.present.is_forced
+    {
+        let cause = format!(
+            "{} each have a copy of it, and no app uses one",
+            present.hosts(&holders)
+        );
+        let fix = "remove the stale ones with `allot volume rm --node`".to_owned();
+        return reject(subject, (cause, fix), project, notes);
     }
     if !holders.is_empty() || (present.used.contains(source) && !silent.is_empty()) {
         return Ok(());

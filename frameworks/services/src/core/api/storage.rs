@@ -37,6 +37,8 @@ pub struct GroupStorage {
     pub(crate) shared_paths: BTreeSet<PathBuf>,
     /// The host user of the team's named volumes. A framework of release 0.3.0 has none.
     pub(crate) host_user: Option<String>,
+    /// For each of those that an app of any group mounts, its agents with their hosts.
+    pub(crate) needed_copies: BTreeMap<String, BTreeMap<String, String>>,
     /// The import adds these three: the agents' answers, that of `/v1/images`, and whether it has
     /// `--force`.
     pub(crate) agents: Vec<AgentData>,
@@ -144,8 +146,10 @@ impl ServicesCore {
         group: &GroupId,
         caller: Option<&Caller>,
     ) -> GroupStorage {
+        let host_user = self.host_user_for(group, caller);
         let mut storage = GroupStorage {
-            host_user: Some(self.host_user_for(group, caller)),
+            needed_copies: self.needed_copies(&host_user),
+            host_user: Some(host_user),
             ..GroupStorage::default()
         };
         let name_of = |id: &AppId| {

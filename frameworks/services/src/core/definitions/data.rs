@@ -59,6 +59,13 @@ pub(crate) enum LocalSource {
 }
 
 impl LocalSource {
+    pub(crate) fn into_path(self) -> Option<PathBuf> {
+        match self {
+            Self::HostPath(path) => Some(path),
+            Self::NamedVolume(_) => None,
+        }
+    }
+
     pub(crate) fn volume_name(&self) -> Option<&str> {
         match self {
             Self::HostPath(_) => None,

@@ -1,7 +1,5 @@
 //! Names the data that a change destroys or leaves behind.
 
-use std::collections::BTreeSet;
-
 use crate::core::ServicesCore;
 use crate::core::app::AppDefinition;
 use crate::core::change::AppTarget;
@@ -82,24 +80,25 @@ impl ServicesCore {
         })
     }
 
-    /// The named volumes that an app stops mounting.
+    /// The named volumes that an app stops mounting, and the host paths of an exclusive one.
     fn unmounted_warning(&self, id: &AppId, next: Option<&AppDefinition>) -> Option<Warning> {
-        let current = self
-            .apps
-            .get(id)
-            .map(|it| &*it.spec)
-            .filter(|_| self.data_records.contains_key(id))?;
-        let names = current
-            .all_sources()
-            .filter_map(|it| Some(it.volume_name()?.to_owned()));
-        let left = |name: &String| {
-            self.has_used_named(id, name) && next.is_none_or(|it| !it.mounts_named(name))
-        };
-        let names = Vec::from_iter(BTreeSet::from_iter(names.filter(left))).join(", ");
+        let (record, current) = (self.data_records.get(id)?, &self.apps.get(id)?.spec);
+        let mut left = current.local_data();
+        left.retain(|it| {
+            record.used.contains(it)
+                && (it.volume_name().is_some() || current.is_labelled_exclusive())
+        });
+        left.retain(|source| next.is_none_or(|app| app.all_sources().all(|it| it != *source)));
+        let names = Vec::from_iter(left.iter().map(ToString::to_string)).join(", ");
+        let removal = left
+            .iter()
+            .any(|it| it.volume_name().is_some())
+            .then_some(" until you run `allot volume rm`");
         let message = format!(
-            "no longer mounts the volume {names}, which keeps its data until you run `allot volume rm`"
+            "no longer mounts {names}, which keeps its data{}",
+            removal.unwrap_or_default()
         );
-        (!names.is_empty()).then(|| warning(id, message))
+        (!left.is_empty()).then(|| warning(id, message))
     }
 
     pub(in crate::core) fn dropped_volume_warning(&self, app: &AppDefinition) -> Option<Warning> {

@@ -1,8 +1,12 @@
 //! Builds the launch operation for an instance: a task, a task in the app's custom executor, or the
 //! tasks of a pod.
 
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
 use allotment_framework_sdk::api::{Command, Executor, Operation, Task};
 use allotment_framework_sdk::{Extras, carve};
+use allotment_images::internal::EXISTING_PATHS_VARIABLE;
 use allotment_proto::mesos;
 use allotment_proto::network::CHECK_UNTIL_LISTENING;
 use allotment_types::{ExecutorId, ResourceName, Resources, TaskId};
@@ -48,6 +52,8 @@ pub(in crate::core) struct InstanceParts {
     pub(in crate::core) volumes: Resources,
     /// The requests to turn persistent volumes of this agent into named ones.
     pub(in crate::core) adoptions: Vec<mesos::Volume>,
+    /// The host paths that the agent must not create.
+    pub(in crate::core) paths_with_data: BTreeSet<PathBuf>,
     pub(in crate::core) slot: Option<u32>,
 }
 
@@ -77,6 +83,10 @@ impl CandidateOffer<'_> {
             }
             let name = "MARATHON_APP_ENFORCE_GROUP_ROLE".to_owned();
             task.env.entry(name).or_insert_with(|| enforced.to_owned());
+            if !own.paths_with_data.is_empty() {
+                let paths = serde_json::json!(own.paths_with_data).to_string();
+                task.env.insert(EXISTING_PATHS_VARIABLE.to_owned(), paths);
+            }
             // An app's labels must not charge its usage to another user.
             task.labels.remove(allotment_proto::usage::OWNER_LABEL);
             task_labels::set_network_labels(app, launched, index, domain, &mut task.labels);

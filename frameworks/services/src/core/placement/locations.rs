@@ -10,6 +10,7 @@ mod recording;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use allotment_framework_sdk::demand::AgentGroup;
@@ -39,6 +40,9 @@ pub(in crate::core) struct DataLocation {
     /// The named volumes that were moved ahead of the app's other data, each with its new agent.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(in crate::core) moved: BTreeMap<String, String>,
+    /// The host paths to which an exclusive app has written there.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    paths: BTreeSet<PathBuf>,
 }
 
 /// The stored state of an app that mounts named volumes or host paths.
@@ -95,6 +99,7 @@ impl DataLocation {
             is_shared: false,
             is_new_start: false,
             moved: BTreeMap::new(),
+            paths: BTreeSet::new(),
         }
     }
 
@@ -226,6 +231,23 @@ impl ServicesCore {
         self.data_records
             .get(app)
             .is_some_and(|it| it.used.contains(&source))
+    }
+
+    /// The host paths that had the app's data on this host. A new machine may have taken its name.
+    pub(in crate::core) fn paths_with_data(
+        &self,
+        app: &AppDefinition,
+        host: &str,
+    ) -> BTreeSet<PathBuf> {
+        let record = self
+            .data_records
+            .get(&app.id)
+            .filter(|_| app.is_labelled_exclusive());
+        let here = record
+            .into_iter()
+            .flat_map(|it| &it.locations)
+            .filter(|it| it.host == host || it.is_shared);
+        here.flat_map(|it| it.paths.iter().cloned()).collect()
     }
 
     /// Whether a slot's local data is on this agent. `None` if it has none.

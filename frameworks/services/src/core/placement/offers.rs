@@ -382,6 +382,7 @@ impl ServicesCore {
         let volumes = self.take_volumes(spec, id, candidate);
         let slot = self.take_slot(spec, id, (&candidate.offer.agent, &candidate.agent_fields));
         let adoptions = self.adoptions_on(spec, &candidate.offer.agent);
+        let paths_with_data = self.paths_with_data(spec, &candidate.offer.hostname);
         let enforces_role = self.enforces_role(&spec.id);
         let accounts = self.host_account_policy(enforces_role);
         let ports = place::choose_ports(
@@ -440,6 +441,7 @@ impl ServicesCore {
         let own = InstanceParts {
             volumes,
             adoptions,
+            paths_with_data,
             slot,
         };
         candidate.launch(instance, &own, enforces_role, accounts, &domain);

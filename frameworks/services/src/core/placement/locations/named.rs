@@ -68,18 +68,35 @@ impl ServicesCore {
     pub(crate) fn named_volume_claims(&self) -> Vec<VolumeClaim> {
         let mut users: BTreeMap<NamedVolumeCopy<'_>, Vec<&AppDefinition>> = BTreeMap::new();
         for (id, record) in &self.data_records {
-            let Some(app) = self.apps.get(id).map(|it| &*it.spec) else {
+            let Some(state) = self.apps.get(id) else {
                 continue;
             };
+            let app = &*state.spec;
             // An app with slots has a volume of another name for each.
             let mounted = Vec::from_iter(app.parameters().map(|it| &it.value));
             let names = record.sources.iter().filter_map(LocalSource::volume_name);
             for name in names
                 .filter(|name| app.mounts_named(name) && mounted.iter().any(|it| it.contains(name)))
             {
-                for agent in
-                    BTreeSet::from_iter(record.locations.iter().map(|it| it.agent_of(name)))
+                let mut agents =
+                    BTreeSet::from_iter(record.locations.iter().map(|it| it.agent_of(name)));
+                // A task that has not started yet, or has failed to, may have created it.
+                if agents.is_empty() && record.used.iter().any(|it| it.volume_name() == Some(name))
                 {
+                    agents.extend(
+                        self.instances_of(id)
+                            .filter_map(|it| Some(it.task.as_ref()?.agent.as_str())),
+                    );
+                    let failed_on = state.last_failure.as_ref().map(|it| &*it.slave_id);
+                    agents.extend(failed_on.filter(|failed_on| {
+                        self.scheduler
+                            .plan()
+                            .agents
+                            .keys()
+                            .any(|it| it.as_str() == *failed_on)
+                    }));
+                }
+                for agent in agents {
                     let host_user = record.host_user.as_deref();
                     users
                         .entry(NamedVolumeCopy {
@@ -104,6 +121,34 @@ impl ServicesCore {
             claim
         });
         claims.collect()
+    }
+
+    /// The agents and hosts on which this host user's apps need each named volume. Other copies may be
+    /// stale.
+    pub(in crate::core) fn needed_copies(
+        &self,
+        host_user: &str,
+    ) -> BTreeMap<String, BTreeMap<String, String>> {
+        let mut copies: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
+        for (id, record) in self
+            .data_records
+            .iter()
+            .filter(|(_, it)| it.host_user.as_deref() == Some(host_user))
+        {
+            let names = record.sources.iter().filter_map(LocalSource::volume_name);
+            for name in names.filter(|name| {
+                self.apps
+                    .get(id)
+                    .is_some_and(|it| it.spec.mounts_named(name))
+            }) {
+                let agents = record
+                    .locations
+                    .iter()
+                    .map(|it| (it.agent_of(name).to_owned(), it.host.clone()));
+                copies.entry(name.to_owned()).or_default().extend(agents);
+            }
+        }
+        copies
     }
 
     /// Lets the apps that have a named volume follow it to another agent. Without one, those that have

@@ -1,6 +1,7 @@
 //! Keeps the records of local data current: as tasks start, volumes move and apps are deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use allotment_types::{AgentId, Timestamp};
@@ -73,6 +74,7 @@ impl ServicesCore {
                 location.is_shared = data::is_shared_by(&sources, &ConstraintFields::of(agent));
             }
         }
+        self.record_paths(&app, &mut record);
         if is_by_agent {
             record.host_user = Some(self.host_user_of(&app));
         }
@@ -107,6 +109,27 @@ impl ServicesCore {
             }
         }
         record.slots.retain(|_, it| !it.is_abandoned_by(app));
+    }
+
+    /// Records where started tasks write to host paths. A reboot may empty the temporary ones.
+    fn record_paths(&self, app: &AppDefinition, record: &mut AppDataRecord) {
+        let is_lasting =
+            |path: &PathBuf| ["/tmp", "/dev/shm"].iter().all(|it| !path.starts_with(it));
+        for instance in self
+            .instances_of(&app.id)
+            .filter(|it| it.app.is_labelled_exclusive())
+        {
+            let task = instance.task.as_ref().filter(|it| it.started_at.is_some());
+            let here = |it: &&mut DataLocation| task.is_some_and(|task| task.host == it.host);
+            if let Some(location) = record.locations.iter_mut().find(here) {
+                let written = instance.app.written_sources().into_iter();
+                location.paths.extend(
+                    written
+                        .filter_map(LocalSource::into_path)
+                        .filter(is_lasting),
+                );
+            }
+        }
     }
 
     /// Ties an app to its persistent volumes, also to dropped ones, or else to those that it adopts.
@@ -153,6 +176,8 @@ impl ServicesCore {
             .filter(|it| it.is_exclusive);
         if let Some(record) = &mut record {
             record.deleted_at = Some(AppVersion(now.as_millis()));
+            // People delete a directory between `down` and `up` to start afresh.
+            record.locations.iter_mut().for_each(|it| it.paths.clear());
         }
         let is_kept = record.is_some();
         self.save_data_record(app, record);
