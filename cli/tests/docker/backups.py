@@ -19,6 +19,7 @@ from urllib.request import Request, urlopen
 
 import host
 import image
+from life_cases import DATA
 
 DISK = host.ROOT / "disk"
 """The work directory of the agent `one`, on a file system of its own."""
@@ -55,7 +56,7 @@ def volumes(*flags):
 
 
 def agent(name, work_dir):
-    flags = [f"--hostname={name}", f"--work-dir={work_dir}", "--resources=cpus:8;mem:8192;disk:8192", f"--host-path-volumes={host.VOLUMES}"]
+    flags = [f"--hostname={name}", f"--work-dir={work_dir}", "--resources=cpus:8;mem:8192;disk:8192", f"--host-path-volumes={DATA}"]
     return host.daemon(name, [ALLOT, "agent", "--port=0", *flags], "ready agent")
 
 
@@ -203,10 +204,16 @@ class Cluster(unittest.TestCase):
             self.assertIn("starts on two, where", allot("app", "import", project("news", name="shop_data")))
             allot("node", "activate", "two")
             wait_for_text("/news/db", "/data/starts", "x\nx\nsaved\nx\nx\n")
+
+            # It goes to a volume on the other node, and comes back.
+            allot("volume", "import", "0/other", "blog.tar", "--to", "three")
+            for name, starts in [("other", "x\nx\nsaved\nx\n"), ("shop_data", "x\nx\nsaved\nx\nx\nx\n")]:
+                allot("app", "import", project("news", name=name), "--wait")
+                wait_for_text("/news/db", "/data/starts", starts)
         allot("node", "rm", "three")
 
     def test_a_directory_with_data_is_never_replaced_by_an_empty_one_unnoticed(self):
-        path = host.VOLUMES / "wiki"
+        path = DATA / "wiki"
         self.assertIn(f"no agent has {path}", allot("app", "import", project("wiki", path), "--wait"))
         wait_for_text("/wiki/db", "/data/starts", "x\n")
         self.assertIn(f"{path} of /wiki/db is not exported", attempt("volume", "export", "--all", "all")[1])
@@ -247,5 +254,6 @@ class Cluster(unittest.TestCase):
 
 if __name__ == "__main__":
     host.isolate()
+    host.run("mount", "-t", "tmpfs", "tmpfs", str(DATA))
     ALLOT = sys.argv[2]
     unittest.main(argv=["backups", *sys.argv[3:]])

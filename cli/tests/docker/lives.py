@@ -137,7 +137,9 @@ def _run_allotment(life: Life, allot: str, answers: list[Json]) -> str | None:
         if step.file:
             return _import(allot, directory, answer.get("resolved"))
         words = ["rm", "--group", f"/{step.project}"] if step.verb == "down" else ["restart", f"/{step.project}/{step.service}"]
-        return _succeeds(directory, allot, "app", *words, "--wait")[0]
+        is_accepted, said = _succeeds(directory, allot, "app", *words, "--wait")
+        # Compose does nothing for a project whose `up` it has rejected.
+        return is_accepted or "does not exist" in said
 
     containers, n_running, difference, is_last = Containers(life), 0, None, False
     for number, (step, answer) in enumerate(zip(life.steps, answers, strict=True), 1):
@@ -185,7 +187,6 @@ def _cluster(allot: str) -> Iterator[None]:
                 f"--work-dir={host.ROOT}/agents/{name}",
                 "--resources=cpus:64;mem:65536;disk:262144;ports:[31000-31999]",
                 f"--host-path-volumes={host.VOLUMES},{DATA}",
-                f"--attributes=allot.shared_paths:{host.VOLUMES}",
                 "--tasks-end-with-agent",
             ]
             stack.enter_context(host.daemon(name, [*prefix, allot, "agent", *flags], "ready agent"))

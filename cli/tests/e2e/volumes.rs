@@ -82,7 +82,7 @@ fn an_app_never_starts_on_an_empty_volume_unless_its_data_is_abandoned() {
     site.0.reboot_host(first).unwrap();
     site.has_started_on(&[first, first]);
 
-    site.ok("allot volume export alpha/db - | tar -xO ./log | grep -c . | grep -x 2");
+    site.ok("allot volume export alpha/db - | tar -xO log | grep -c . | grep -x 2");
     site.fails(
         "allot volume rm alpha/db --force",
         "may still use the volume",

@@ -90,6 +90,19 @@ impl ComposeService {
         project.present.places.get(&label(&self.name))
     }
 
+    /// Under Swarm, each host of a service's replicas has its own copy of a volume.
+    fn has_copy_per_host(&self, source: &LocalSource, project: &Project<'_>) -> bool {
+        let is_spread = self.is_global()
+            || (self.is_placed_by_file() && self.app["instances"].as_u64() > Some(1));
+        is_spread && source.volume_name().is_some() && !project.storage.is_external(source)
+    }
+
+    fn adopts(&self, source: &LocalSource) -> bool {
+        self.adoptions
+            .iter()
+            .any(|it| it.split('=').next() == source.volume_name())
+    }
+
     fn has_had(&self, source: &LocalSource, project: &Project<'_>) -> bool {
         self.place(project)
             .is_some_and(|it| it.used.contains(source))
@@ -135,10 +148,7 @@ impl ComposeService {
             let is_tied = self
                 .place(project)
                 .is_some_and(|it| it.local_data.contains(&source));
-            // Under Swarm, each host has its own copy of a volume.
-            let is_per_host = self.is_placed_by_file()
-                && source.volume_name().is_some()
-                && !project.storage.is_external(&source);
+            let is_per_host = self.has_copy_per_host(&source, project);
             let agents = present.holders(&source);
             if !is_per_host && (!is_tied || ties.is_empty()) && agents.len() < present.agents.len()
             {
@@ -239,12 +249,11 @@ fn note_loss(
     // The agent refuses to create the path of a service that still exists.
     let is_running =
         service.has_had(source, project) && present.apps.contains_key(&label(&service.name));
-    let had_data = present
-        .places
-        .values()
-        .any(|it| it.local_data.contains(source));
+    let had_data =
+        present.places.values().any(|it| it.used.contains(source)) && !service.adopts(source);
+    let is_on_lost_node = present.needed(source).is_some() && present.holders(source).is_empty();
     match source {
-        LocalSource::NamedVolume(_) if had_data && present.needed(source).is_none() => notes.add(format!(
+        LocalSource::NamedVolume(_) if had_data && !is_on_lost_node => notes.add(format!(
             "{source} no longer exists, and is created empty; `allot volume list --destroyed` shows whether you can restore it"
         )),
         LocalSource::HostPath(path) if !is_running && present.agents.iter().any(|it| it.allows(path)) => {
@@ -263,11 +272,7 @@ fn check_source(
 ) -> Result<(), ClusterImportError> {
     let (present, data) = (project.present, source.to_string());
     let (holders, silent) = (present.holders(source), present.select(|it| it.is_silent));
-    let is_adopted = service
-        .adoptions
-        .iter()
-        .any(|it| it.split('=').next() == source.volume_name());
-    let is_external = project.storage.is_external(source) && !is_adopted;
+    let is_external = project.storage.is_external(source) && !service.adopts(source);
     let subject = (&*service.name, &*data);
     if let Some(host) = service.host.as_ref().filter(|_| !holders.is_empty())
         && holders.is_disjoint(&present.select(|it| it.host == *host))
@@ -278,7 +283,7 @@ fn check_source(
             present.hosts(&holders)
         ));
     }
-    let is_per_host = service.is_placed_by_file() && !is_external;
+    let is_per_host = service.has_copy_per_host(source, project);
     if let Some(needed) = present
         .needed(source)
         .filter(|_| holders.is_empty() && !is_per_host)
@@ -298,7 +303,8 @@ fn check_source(
     let is_unneeded = source.volume_name().is_some() && present.needed(source).is_none();
     if is_unneeded
         && holders.len() > 1
-        && !service.is_placed_by_file()
+        && !is_per_host
+        && service.host.is_none()
         && !project.present.is_forced
     {
         let cause = format!(

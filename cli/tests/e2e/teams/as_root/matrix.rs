@@ -201,7 +201,10 @@ async fn send_request(
         let json = serde_json::from_str(if text.is_empty() { "{}" } else { &text }).unwrap();
         let message = match target.starts_with("Ingress/") || target.starts_with("allot.") {
             true => Vec::new(),
-            false => allotment_proto::json::request_of(&target, &json).expect(&target),
+            // Only released methods have a JSON form.
+            false => allotment_proto::json::request_of(&target, &json)
+                .or_else(|| text.is_empty().then(Vec::new))
+                .expect(&target),
         };
         let len = u32::try_from(message.len()).unwrap().to_be_bytes();
         let package = if target.starts_with("allot.") {

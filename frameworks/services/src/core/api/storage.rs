@@ -173,7 +173,8 @@ impl ServicesCore {
                 .hosts
                 .extend(record.locations.iter().map(|it| it.host.clone()));
             if !record.locations.is_empty() {
-                (place.local_data, place.used) = (record.used.clone(), record.used.clone());
+                place.local_data = record.current_data();
+                place.used = record.current_data();
             }
         }
         let ids = self.apps_below(group).filter(|id| id.group() == *group);

@@ -82,6 +82,11 @@ fn belongs_to_agent(sources: &BTreeSet<LocalSource>) -> bool {
 }
 
 impl AppDataRecord {
+    /// The data that is at its locations. What an earlier definition had may be elsewhere.
+    pub(in crate::core) fn current_data(&self) -> BTreeSet<LocalSource> {
+        &self.sources & &self.used
+    }
+
     /// Whether the app has, or once had, files of this source.
     fn has(&self, source: &LocalSource) -> bool {
         self.sources
