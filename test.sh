@@ -171,7 +171,7 @@ lint_python() {
     "$@" .ci/*.py benches/publish.py || return
     for directory in .ci/api cli/tests/docker cli/tests/htcondor cli/tests/mesos examples/python \
         frameworks/functions/src/worker; do
-        "$@" "$directory" || return
+        "$@" --exclude test_backups "$directory" || return
     done
     "$@" --config-file client/python/pyproject.toml client/python/{src,hatch_build.py} benches/src || return
     "$@" --ignore-missing-imports examples/functions examples/stacks

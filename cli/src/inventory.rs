@@ -15,7 +15,7 @@ use futures_util::{StreamExt as _, stream};
 use hyper::Method;
 use tokio::time::timeout;
 
-pub(crate) use self::backups::{backup_problem, needs_backup, warn_of_unreachable_writers};
+pub(crate) use self::backups::{needs_backup, problems, warn_of_unreachable_writers};
 use self::node::AgentVolumeClient;
 use crate::context::CliContext;
 use crate::exit::CliError;

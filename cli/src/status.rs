@@ -27,8 +27,7 @@ const COLUMNS: [&str; 7] = [
 
 /// Runs the command.
 pub(crate) async fn run(ctx: &CliContext) -> anyhow::Result<ExitCode> {
-    let (status, of_volumes) =
-        tokio::join!(status::cluster(ctx), crate::inventory::backup_problem(ctx));
+    let (status, of_volumes) = tokio::join!(status::cluster(ctx), crate::inventory::problems(ctx));
     let mut status = status?;
     status.problems.extend(of_volumes);
     match ctx.output {

@@ -91,7 +91,7 @@ enum VolumeCommand {
         #[arg(long)]
         replace: bool,
     },
-    /// Move an unused volume, and the others of its instance, to another node
+    /// Move an unused volume, or those of an owner, to another node
     ///
     /// Example: `allot volume move /db --to node2`
     Move {
@@ -100,6 +100,9 @@ enum VolumeCommand {
         /// The new node
         #[arg(long, value_name = "NODE")]
         to: String,
+        /// Accept that node's copy of a missing named volume, which may be stale
+        #[arg(long)]
+        force: bool,
     },
     /// Destroy an unused volume, or abandon a missing one
     ///
@@ -180,7 +183,11 @@ pub(crate) async fn run(ctx: &CliContext, args: VolumeArgs) -> anyhow::Result<Ex
         } => {
             archive::import(ctx, &selector, &file, replace, to.as_deref()).await?;
         }
-        VolumeCommand::Move { selector, to } => relocate::move_to(ctx, &selector, &to).await?,
+        VolumeCommand::Move {
+            selector,
+            to,
+            force,
+        } => relocate::move_to(ctx, &selector, &to, force).await?,
         VolumeCommand::Rm { selector, force } => relocate::remove(ctx, &selector, force).await?,
     }
     Ok(ExitCode::SUCCESS)

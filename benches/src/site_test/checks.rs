@@ -65,9 +65,9 @@ fn ensure_one_writer(name: &str, ledger: &str) -> anyhow::Result<()> {
 
 /// The only copy of a writer's data.
 pub(super) fn data_file(cluster: &ThreeHostCluster, writer: &str) -> anyhow::Result<String> {
-    let found = cluster
-        .outside
-        .ok(&format!("ls */agent/volumes/roles/*/*/{writer}.data | grep -v /destroyed"))?;
+    let found = cluster.outside.ok(&format!(
+        "ls */agent/volumes/roles/*/*/{writer}.data | grep -v /destroyed"
+    ))?;
     match found.lines().collect::<Vec<_>>()[..] {
         [file] => Ok(file.to_owned()),
         _ => bail!("the {writer} has written to several volumes:\n{found}"),

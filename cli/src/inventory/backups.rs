@@ -23,19 +23,44 @@ pub(crate) fn needs_backup(volume: &ListedVolume) -> bool {
             .is_some_and(|it| it.starts_with("/kubernetes/"))
 }
 
-/// A warning about the volumes that have an owner, but no recent backup.
-pub(crate) async fn backup_problem(ctx: &CliContext) -> Option<StatusProblem> {
-    let all = VolumeInventory::gather_claimed(ctx, TIMEOUT, |_| true)
-        .await
-        .ok()?;
+/// Warnings about the volumes that have an owner, and are unusable or have no recent backup.
+pub(crate) async fn problems(ctx: &CliContext) -> Vec<StatusProblem> {
+    use ListedVolumeState::{Incomplete, Leaving, Missing};
+    let Ok(all) = VolumeInventory::gather_claimed(ctx, TIMEOUT, |_| true).await else {
+        return Vec::new();
+    };
     let oldest = (jiff::Timestamp::now().as_second() - BACKUP_AGE_MAX_SECONDS).unsigned_abs();
     let known = all
         .volumes
         .iter()
         .filter(|it| needs_backup(it) && it.data.is_some());
     let late = known.filter(|it| all.last_backup(it).is_none_or(|at| at < oldest));
+    let unusable = all
+        .volumes
+        .iter()
+        .filter(|it| [Missing, Leaving, Incomplete].contains(&it.state));
+    let warnings = [
+        warning(
+            unusable,
+            "are missing or partly moved",
+            "see `allot volume list`, and `allot why` for their owners",
+        ),
+        warning(
+            late,
+            "have no backup from the last two days",
+            "run `allot volume export --all DIR`, and schedule it",
+        ),
+    ];
+    warnings.into_iter().flatten().collect()
+}
+
+fn warning<'a>(
+    volumes: impl Iterator<Item = &'a ListedVolume>,
+    fault: &str,
+    fix: &str,
+) -> Option<StatusProblem> {
     let name = |it: &ListedVolume| Some(format!("{} of {}", it.id, it.claims.first()?.1.owner));
-    let mut names = Vec::from_iter(BTreeSet::from_iter(late.filter_map(name)));
+    let mut names = Vec::from_iter(BTreeSet::from_iter(volumes.filter_map(name)));
     if names.len() > NAMED_MAX {
         let n_more = names.drain(NAMED_MAX..).count();
         names.push(format!("and {n_more} more"));
@@ -43,11 +68,8 @@ pub(crate) async fn backup_problem(ctx: &CliContext) -> Option<StatusProblem> {
     (!names.is_empty()).then(|| StatusProblem {
         severity: ProblemSeverity::Warning,
         component: "volumes".to_owned(),
-        message: format!(
-            "these have no backup from the last two days: {}",
-            names.join("; ")
-        ),
-        fix: "run `allot volume export --all DIR`, and schedule it".to_owned(),
+        message: format!("these {fault}: {}", names.join("; ")),
+        fix: fix.to_owned(),
     })
 }
 

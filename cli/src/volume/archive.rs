@@ -97,7 +97,13 @@ pub(super) async fn restore_destroyed(
     })?;
     let (data, agent) = match (into, id.rsplit_once('@')) {
         (Some(volume), _) => {
-            let target = all.select(&VolumeSelector { volume, node: None })?;
+            let on = |node| {
+                all.select(&VolumeSelector {
+                    volume: volume.clone(),
+                    node,
+                })
+            };
+            let target = on(None).or_else(|_| on(selector.node.clone()))?;
             (target.files()?.clone(), &target.agent_id)
         }
         (None, Some((name, _))) if kept.kind == ListedVolumeKind::Named => {

@@ -3,6 +3,8 @@
 //! A move seals the source, copies it, notifies the owner, and only then destroys the source.
 //! Wherever it is interrupted, a complete copy exists, and tasks can start on at most one.
 
+use std::collections::BTreeSet;
+
 use allotment_proto::allot::{VolumeRef, VolumeSeal};
 use anyhow::{Context as _, bail};
 
@@ -17,13 +19,55 @@ fn ids<'a>(volumes: &[&'a ListedVolume]) -> Vec<&'a str> {
     volumes.iter().map(|it| it.id.as_str()).collect()
 }
 
+/// Moves a volume, or all volumes of an owner that has one instance.
 pub(super) async fn move_to(
     ctx: &CliContext,
     selector: &VolumeSelector,
     to: &str,
+    force: bool,
 ) -> anyhow::Result<()> {
     let all = VolumeInventory::gather(ctx, None, false).await?;
-    let (volume, target) = (all.select(selector)?, all.node(to).await?);
+    let (mut found, target) = (all.select_all(selector)?, all.node(to).await?);
+    if found.iter().any(|it| !it.claims.is_empty()) {
+        found.retain(|it| !it.claims.is_empty());
+    }
+    // A framework lets persistent volumes follow named ones, and moves those of an instance together.
+    found.sort_by_key(|it| {
+        (
+            it.kind == ListedVolumeKind::Persistent,
+            it.claims.first().map(|it| &it.1.instance),
+            &it.id,
+        )
+    });
+    found.dedup_by(|one, other| {
+        all.with_siblings(other)
+            .iter()
+            .any(|it| std::ptr::eq(*it, *one))
+    });
+    let n_persistent = found
+        .iter()
+        .filter(|it| it.kind == ListedVolumeKind::Persistent)
+        .count();
+    let names = BTreeSet::from_iter(found.iter().map(|it| it.id.rsplit('/').next()));
+    if n_persistent > 1 || names.len() < found.len() {
+        found = vec![all.select(selector)?];
+    }
+    if found.iter().any(|it| it.agent_id != target.agent.id) {
+        found.retain(|it| it.agent_id != target.agent.id);
+    }
+    for volume in found {
+        move_one(ctx, &all, volume, &target, force).await?;
+    }
+    Ok(())
+}
+
+async fn move_one(
+    ctx: &CliContext,
+    all: &VolumeInventory,
+    volume: &ListedVolume,
+    target: &AgentVolumeClient,
+    force: bool,
+) -> anyhow::Result<()> {
     let (volumes, host) = (all.with_siblings(volume), &target.agent.hostname);
     if volume.agent_id == target.agent.id {
         volume.files()?;
@@ -44,6 +88,16 @@ pub(super) async fn move_to(
             && copy.is_some_and(|copy| copy.state == ListedVolumeState::Unused)
     };
     if volumes.iter().all(has_returned) {
+        let doubt = format!(
+            "{} is missing, and the copy on {host} is current only if that is the same machine",
+            volume.id
+        );
+        if volume.kind == ListedVolumeKind::Named && !force {
+            return Err(usage(format!(
+                "{doubt}; if so, pass --force, and otherwise restore a backup with `allot volume import --to`"
+            )));
+        }
+        output::note(&doubt);
         volume.reassign(Some(&target.agent), false).await?;
         return report(ctx, "adopted", &ids(&volumes), host);
     }
@@ -64,7 +118,7 @@ pub(super) async fn move_to(
         target.destroy(ctx, copy.files()?).await?;
     }
     let source = all.node(&volume.agent_id).await?;
-    copy(ctx, &originals, &source, &target).await?;
+    copy(ctx, &originals, &source, target).await?;
     let unfinished = || {
         format!(
             "the data is now on both {} and {host}; `allot volume list` shows the orphan, which you can remove",
@@ -76,7 +130,7 @@ pub(super) async fn move_to(
         .await
         .with_context(unfinished)?;
     if volume.kind == ListedVolumeKind::Named && volume.claims.is_empty() {
-        notify_apps(ctx, &all, volume, &target.agent.id)
+        notify_apps(ctx, all, volume, &target.agent.id)
             .await
             .with_context(unfinished)?;
     }

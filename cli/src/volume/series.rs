@@ -54,7 +54,14 @@ pub(super) fn next_file(
         .mode(0o700)
         .create(&directory);
     created.with_context(|| format!("cannot create {}", directory.display()))?;
-    Ok(directory.join(now.strftime(NAME_FORMAT).to_string()))
+    let times = (0..).map_while(|seconds| {
+        now.checked_add(jiff::SignedDuration::from_secs(seconds))
+            .ok()
+    });
+    let mut files = times.map(|time| directory.join(time.strftime(NAME_FORMAT).to_string()));
+    files
+        .find(|it| !it.exists())
+        .context("the clock is out of range")
 }
 
 /// The other archives in the directory of `file`, oldest first.

@@ -171,8 +171,12 @@ fn containers_of_a_pod_share_network_and_volumes_and_outlive_their_agent() {
     site.app(&["rm", "/t/pod", "--wait"]);
     for directory in ["agent/network/containers", "agent/volumes/roles/t"] {
         eventually(&format!("nothing in {directory}"), || {
-            let mut names = std::fs::read_dir(site.path(directory)).unwrap().map(|it| it.unwrap().file_name());
-            names.all(|it| it.to_string_lossy().starts_with("destroyed ")).then_some(())
+            let mut names = std::fs::read_dir(site.path(directory))
+                .unwrap()
+                .map(|it| it.unwrap().file_name());
+            names
+                .all(|it| it.to_string_lossy().starts_with("destroyed "))
+                .then_some(())
         });
     }
 }

@@ -95,7 +95,9 @@ pub enum VolumeError {
     )]
     InUse(String),
     /// This owner could not run on the new agent.
-    #[error("{0} cannot run on that node; choose an active node that satisfies its constraints")]
+    #[error(
+        "{0} cannot run on that node; choose an active node that satisfies its constraints, and move its named volumes and host paths first"
+    )]
     Unsuitable(String),
 }
 

@@ -63,7 +63,7 @@ fn containers_and_their_data_live_as_they_did_under_compose() {
 #[test]
 #[ignore = "needs root, python3, busybox, docker-registry and e2fsprogs"]
 fn volumes_are_exported_in_use_restored_and_rescued() {
-    compare_with_docker("backups.py", &[]);
+    compare_with_docker("test_backups.py", &[]);
 }
 
 fn compare_with_docker(script: &str, cases: &[String]) {

@@ -396,7 +396,8 @@ impl ServicesCore {
                 app.is_resident() || placement.allows(&capacity.id, &capacity.attributes)
             })
             .collect();
-        if let Some((cause, next)) = placement.explain_wait().filter(|_| active.is_empty()) {
+        let of_data = placement.explain_wait().filter(|_| active.is_empty());
+        if let Some((cause, next)) = self.explain_split_volumes(app).or(of_data) {
             let brief = BriefExplanation::new(&cause, &next);
             lines.extend([cause, next]);
             return ("fits-not-now", Value::Null, Some(brief));

@@ -184,10 +184,14 @@ impl ServicesCore {
                 && candidate.earmark().is_none()
                 && per_agent.contains_key(&candidate.offer.agent)
         };
-        // Persistent volumes already decide the agent.
+        // Persistent volumes already decide the agent, unless a named one has left them.
         let instance = self.instances.get(app).and_then(|all| all.get(id));
         let location = instance.and_then(|it| it.volume_location.as_ref());
         let placement = match self.data_placement(&spec) {
+            _ if location.is_some_and(|it| self.lacks_named_volumes(&spec, &it.agent)) => {
+                let (sources, locations) = (spec.local_data(), Vec::new());
+                DataPlacement::Only { sources, locations }
+            }
             DataPlacement::Only { .. } if location.is_some() && spec.is_resident() => {
                 DataPlacement::Anywhere
             }

@@ -101,6 +101,21 @@ impl ServicesCore {
             .collect()
     }
 
+    pub(super) fn explain_split_volumes(&self, app: &AppDefinition) -> Option<(String, String)> {
+        let waiting = self.instances_of(&app.id).filter(|it| it.task.is_none());
+        let mut agents = waiting.filter_map(|it| Some(&it.volume_location.as_ref()?.agent));
+        let host = self
+            .location_on(agents.find(|it| self.lacks_named_volumes(app, it))?)
+            .host;
+        Some((
+            format!("only a part of its data was moved from {host}"),
+            format!(
+                "move the rest with `allot volume move {} --to NODE`",
+                app.id
+            ),
+        ))
+    }
+
     pub(super) fn explain_data(&self, app: &AppDefinition) -> Vec<String> {
         let (mut lines, hosts, sources) = (Vec::new(), self.data_hosts(app), app.local_data());
         if !hosts.is_empty() {

@@ -123,6 +123,30 @@ impl ServicesCore {
         claims.collect()
     }
 
+    /// Whether an instance has its persistent volumes on this agent, and its named ones elsewhere.
+    pub(in crate::core) fn lacks_named_volumes(
+        &self,
+        app: &AppDefinition,
+        agent: &AgentId,
+    ) -> bool {
+        let record = self.data_records.get(&app.id).filter(|_| app.is_resident());
+        record.is_some_and(|record| {
+            let mut names = record
+                .sources
+                .intersection(&record.used)
+                .filter_map(LocalSource::volume_name);
+            // A further instance has no location before it starts.
+            record.locations.len() >= self.volume_holders(&app.id).len()
+                && names.any(|name| {
+                    app.mounts_named(name)
+                        && record
+                            .locations
+                            .iter()
+                            .all(|it| it.agent_of(name) != agent.as_str())
+                })
+        })
+    }
+
     /// The agents and hosts on which this host user's apps need each named volume. Other copies may be
     /// stale.
     pub(in crate::core) fn needed_copies(

@@ -85,10 +85,10 @@ def app(name, command, paths=("data",), node="two"):
     return {"id": name, "cmd": command, "cpus": 0.5, "mem": 128, "container": container, "constraints": [["hostname", "IS", node]]}
 
 
-def project(name, source="data", /, **volume):
+def project(name, source="data", variant="plain", /, **volume):
     """Each start adds a line to the file `starts` in its volume."""
     command = ["sh", "-c", "echo x >> /data/starts; trap exit TERM; while sleep 0.1; do :; done"]
-    service = {"image": image.name("plain"), "command": command, "restart": "always", "volumes": [f"{source}:/data"]}
+    service = {"image": image.name(variant), "command": command, "restart": "always", "volumes": [f"{source}:/data"]}
     return save(f"{name}.yml", {"name": name, "services": {"db": service}, "volumes": {"data": volume}})
 
 
@@ -231,6 +231,23 @@ class Cluster(unittest.TestCase):
         self.assertIn("no longer exists", allot("app", "import", "wiki.yml", "--wait"))
         allot("volume", "export", "/wiki/db", "series", "--keep", 1)
         self.assertEqual(len(list(host.ROOT.glob("series/*/*.tar"))), 2)
+
+    def test_a_service_waits_until_all_its_volumes_have_moved(self):
+        # The image's second VOLUME becomes a persistent one.
+        allot("app", "import", project("mixed", "data", "volume"), "--wait")
+        wait_for_text("/mixed/db", "/data/starts", "x\n")
+        allot("app", "scale", "/mixed/db", 0, "--wait")
+        with agent("four", host.ROOT / "four"):
+            host.wait_until("its offers", lambda: attempt("volume", "move", "mixed_data", "--to", "four")[0] == 0)
+            allot("app", "scale", "/mixed/db", 1)
+            host.wait_until("the wait", lambda: "only a part of its data" in attempt("why", "/mixed/db")[1])
+            allot("volume", "move", "/mixed/db", "--to", "four")
+            wait_for_text("/mixed/db", "/data/starts", "x\nx\n")
+            allot("app", "scale", "/mixed/db", 0, "--wait")
+            allot("volume", "move", "/mixed/db", "--to", "two")
+        allot("node", "rm", "four")
+        allot("app", "scale", "/mixed/db", 1, "--wait")
+        wait_for_text("/mixed/db", "/data/starts", "x\nx\nx\n")
 
     def test_volumes_are_rescued_from_a_disk_that_has_turned_read_only(self):
         with agent("one", DISK):
