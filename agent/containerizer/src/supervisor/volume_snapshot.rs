@@ -329,7 +329,7 @@ mod tests {
         }
         let late = begin().complete(&inits, Some(Duration::ZERO));
         assert!(matches!(late, Err(SnapshotError::TooSlow(_))), "{late:?}");
-        assert_eq!(VolumeSnapshot::recover(work.path()), [PathBuf::new(); 0]);
+        assert!(VolumeSnapshot::recover(work.path()).is_empty());
         writer.kill().unwrap();
         writer.wait().unwrap();
     }
