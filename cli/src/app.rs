@@ -505,26 +505,6 @@ pub(crate) async fn work(ctx: &CliContext) -> anyhow::Result<Vec<WorkItem>> {
     Ok(apps.iter().map(AppDetails::work_item).collect())
 }
 
-/// Each host path to which an app with the label `ALLOT_DATA=exclusive` writes, with that app.
-pub(crate) async fn host_paths_with_data(ctx: &CliContext) -> anyhow::Result<Vec<String>> {
-    let mut found = Vec::new();
-    for app in ServicesApiClient::find_in(ctx).await?.apps().await? {
-        let fields = Value::Object(app.rest);
-        let volumes = fields["container"]["volumes"]
-            .as_array()
-            .into_iter()
-            .flatten();
-        let written = volumes
-            .filter(|it| it["mode"] == "RW" && fields["labels"]["ALLOT_DATA"] == "exclusive");
-        let paths = written.filter_map(|it| it["hostPath"].as_str());
-        let paths = paths.filter(|it| {
-            it.starts_with('/') && allotment_services::internal::may_hold_data(it.as_ref())
-        });
-        found.extend(paths.map(|path| format!("{path} of {}", app.id)));
-    }
-    Ok(found)
-}
-
 /// The merged output of an app's instances, for `allot logs`.
 pub(crate) async fn logs(ctx: &CliContext, app: &str, log: LogArgs) -> anyhow::Result<ExitCode> {
     logs::merged(ctx, &ServicesApiClient::find_in(ctx).await?, app, log).await

@@ -8,13 +8,13 @@ use std::time::Duration;
 use allotment_backup::{
     BackupError, BackupOptions, BackupReport, BackupTarget, ExcludedData, Passphrase,
 };
-use tokio::time::MissedTickBehavior;
 
 use crate::context::CliContext;
-use crate::exit::{CliError, is_closed_pipe, usage};
+use crate::exit::usage;
 use crate::inventory::{ListedVolume, VolumeInventory};
 use crate::output::{self, CellTone, TableCell};
-use crate::{components, signals};
+use crate::repetition::{interval, repeat};
+use crate::signals;
 
 /// Arguments of `allot backup`.
 #[derive(Debug, clap::Args)]
@@ -43,12 +43,6 @@ pub(crate) struct BackupArgs {
     /// Verify an existing backup and unpack its parts into this new directory
     #[arg(long, value_name = "DIR", conflicts_with_all = ["allow_missing", "every", "keep"])]
     extract: Option<PathBuf>,
-}
-
-pub(crate) fn interval(text: &str) -> Result<Duration, String> {
-    let allowed = Duration::from_secs(1)..=Duration::from_secs(366 * 24 * 3600);
-    let interval = Some(components::duration(text)?).filter(|it| allowed.contains(it));
-    interval.ok_or_else(|| "use an interval between a second and a year, such as 1h".to_owned())
 }
 
 /// Runs the command.
@@ -111,29 +105,6 @@ async fn take(ctx: &CliContext, options: &BackupOptions) -> anyhow::Result<Backu
 fn read_passphrase(file: Option<&Path>) -> anyhow::Result<Option<Passphrase>> {
     let passphrase = file.map(Passphrase::read).transpose();
     passphrase.map_err(BackupError::with_exit_code)
-}
-
-/// Runs `round` at an interval, until a usage error. After another failure, the next one is still
-/// attempted.
-pub(crate) async fn repeat(
-    period: Duration,
-    mut round: impl AsyncFnMut() -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    let mut ticks = tokio::time::interval(period);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    loop {
-        ticks.tick().await;
-        match round().await {
-            Ok(()) => {}
-            Err(error)
-                if is_closed_pipe(&error)
-                    || matches!(error.downcast_ref(), Some(CliError::Usage(_))) =>
-            {
-                return Err(error);
-            }
-            Err(error) => output::print_error(&format!("{error:#}")),
-        }
-    }
 }
 
 async fn take_repeatedly(

@@ -15,7 +15,9 @@ use futures_util::{StreamExt as _, stream};
 use hyper::Method;
 use tokio::time::timeout;
 
-pub(crate) use self::backups::{needs_backup, problems, warn_of_unreachable_writers};
+pub(crate) use self::backups::{
+    host_paths_with_data, needs_backup, problems, warn_of_unreachable_writers,
+};
 use self::node::AgentVolumeClient;
 use crate::context::CliContext;
 use crate::exit::CliError;

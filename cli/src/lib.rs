@@ -9,7 +9,7 @@
 //! - `aliases`: HTCondor's commands, which are this program invoked under their names.
 //! - `completions`: shell completion.
 //! - `amount`, `files`: parsing of amounts and files from users.
-//! - `values`, `view`, `explanations`, `inventory`, `queue`,
+//! - `values`, `view`, `explanations`, `inventory`, `queue`, `repetition`,
 //!   `task_io`, `work`: code that several commands share. A command never imports another.
 //! - `parts`: the optional parts, each behind a Cargo feature.
 //! - One module per command. The actual work is in the components' crates.
@@ -58,6 +58,7 @@ mod project;
 mod ps;
 mod queue;
 mod reference;
+mod repetition;
 mod replica;
 mod role;
 mod routes;

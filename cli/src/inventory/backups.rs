@@ -1,13 +1,18 @@
-//! What `allot status` and `allot app scale` say about volumes.
+//! Warnings about data that is unavailable, or has no backup.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use allotment_operator::apps::AppsRequest;
 use allotment_operator::status::{ProblemSeverity, StatusProblem};
+use allotment_services::internal::may_hold_data;
+use hyper::Method;
+use serde_json::Value;
 
 use super::{ListedVolume, ListedVolumeKind, ListedVolumeState, NAMED_MAX, VolumeInventory};
 use crate::context::CliContext;
-use crate::output;
+use crate::rpc::PeerComponent;
+use crate::{http, output};
 
 const BACKUP_AGE_MAX_SECONDS: i64 = 2 * 86_400;
 /// The commands have their answer without the volumes.
@@ -87,4 +92,29 @@ pub(crate) async fn warn_of_unreachable_writers(ctx: &CliContext, app: &str) {
             "node {node} has a volume of {app} and does not respond, so a task may still run there; see `allot status`"
         ));
     }
+}
+
+/// Each host path to which an app with the label `ALLOT_DATA=exclusive` writes, with that app.
+pub(crate) async fn host_paths_with_data(ctx: &CliContext) -> anyhow::Result<Vec<String>> {
+    let url = format!(
+        "{}{}",
+        ctx.services_url().await?,
+        AppsRequest::list().target()
+    );
+    let listed: Value = http::request(PeerComponent::Services, Method::GET, &url, None)
+        .await?
+        .ok()?
+        .json()?;
+    let (apps, mut found) = (listed["apps"].as_array().into_iter().flatten(), Vec::new());
+    for app in apps.filter(|it| it["labels"]["ALLOT_DATA"] == "exclusive") {
+        let volumes = app["container"]["volumes"].as_array().into_iter().flatten();
+        let paths = volumes
+            .filter(|it| it["mode"] == "RW")
+            .filter_map(|it| it["hostPath"].as_str());
+        let paths = paths.filter(|it| it.starts_with('/') && may_hold_data(it.as_ref()));
+        found.extend(
+            paths.map(|path| format!("{path} of {}", app["id"].as_str().unwrap_or_default())),
+        );
+    }
+    Ok(found)
 }

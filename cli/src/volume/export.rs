@@ -18,7 +18,7 @@ use crate::exit::usage;
 use crate::inventory::node::AgentVolumeClient;
 use crate::inventory::{ListedVolume, ListedVolumeKind, VolumeInventory};
 use crate::task_io::exec;
-use crate::{backup, components, files, output, signals};
+use crate::{components, files, output, repetition, signals};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct VolumeExportArgs {
@@ -35,7 +35,7 @@ pub(super) struct VolumeExportArgs {
     #[arg(long, value_name = "DIR", conflicts_with_all = ["volume", "before", "after"])]
     all: Option<PathBuf>,
     /// Keep running, and export to the directory at this interval [default: once]
-    #[arg(long, value_name = "DURATION", value_parser = backup::interval)]
+    #[arg(long, value_name = "DURATION", value_parser = repetition::interval)]
     every: Option<Duration>,
     /// Delete all but the newest N archives of each volume in the directory [default: keep all]
     #[arg(long, value_name = "N")]
@@ -143,7 +143,7 @@ pub(super) async fn run(ctx: &CliContext, args: &VolumeExportArgs) -> anyhow::Re
     let stopped = signals::shutdown_requested()?;
     match args.every {
         Some(period) => tokio::select! {
-            ended = backup::repeat(period, round) => ended,
+            ended = repetition::repeat(period, round) => ended,
             () = stopped => Ok(()),
         },
         None => tokio::select! {
@@ -220,7 +220,7 @@ async fn to_directory(
         .take(n_failures)
         .for_each(|it| output::print_error(it));
     if selector.is_none() {
-        for path in crate::app::host_paths_with_data(ctx)
+        for path in crate::inventory::host_paths_with_data(ctx)
             .await
             .unwrap_or_default()
         {

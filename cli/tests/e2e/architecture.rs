@@ -256,7 +256,7 @@ fn core_is_found_in_code_but_not_in_comments() {
 }
 
 /// The modules of `cli/src` that are not commands. Any module may import them.
-const SHARED_MODULES: [&str; 24] = [
+const SHARED_MODULES: [&str; 25] = [
     "aliases",
     "work",
     "workload",
@@ -275,6 +275,7 @@ const SHARED_MODULES: [&str; 24] = [
     "output",
     "parts",
     "queue",
+    "repetition",
     "reference",
     "routes",
     "signals",

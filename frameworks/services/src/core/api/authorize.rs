@@ -90,6 +90,7 @@ impl ServicesCore {
         &self,
         app: &mut AppDefinition,
         current: Option<&AppDefinition>,
+        enforces_role: bool,
     ) -> Result<(), ServicesResponse> {
         app.host_user = current.and_then(|current| current.host_user.clone());
         // Scaling keeps a definition that was already authorized.
@@ -99,7 +100,7 @@ impl ServicesCore {
             return Ok(());
         }
         let Some(caller) = &self.caller else {
-            return self.choose_host_user_of_volumes(app);
+            return self.choose_host_user_of_volumes(app, enforces_role);
         };
         check_neighbours(caller, app).map_err(|error| denied_response(caller, &error))?;
         check_secrets(caller, app).map_err(|error| denied_response(caller, &error))?;
@@ -115,16 +116,20 @@ impl ServicesCore {
             }
         }
         app.host_user = needs_team.then_some(team);
-        self.choose_host_user_of_volumes(app)
+        self.choose_host_user_of_volumes(app, enforces_role)
     }
 
     /// Agents store named volumes by host user. So an image that mounts one keeps its host user,
     /// whoever changes it, and whichever `user` it gets.
-    fn choose_host_user_of_volumes(&self, app: &mut AppDefinition) -> Result<(), ServicesResponse> {
+    fn choose_host_user_of_volumes(
+        &self,
+        app: &mut AppDefinition,
+        enforces_role: bool,
+    ) -> Result<(), ServicesResponse> {
         if app.image().is_none() || app.all_sources().all(|it| it.volume_name().is_none()) {
             return Ok(());
         }
-        let natural = self.host_user_of(app);
+        let natural = self.host_user_under(app, enforces_role);
         let chosen = self
             .host_user_of_data(app)
             .unwrap_or_else(|| natural.clone());
@@ -152,7 +157,12 @@ impl ServicesCore {
 
     /// The host user of an app's first task.
     pub(in crate::core) fn host_user_of(&self, app: &AppDefinition) -> String {
-        let policy = self.host_account_policy(self.enforces_role(&app.id));
+        self.host_user_under(app, self.enforces_role(&app.id))
+    }
+
+    /// The request that adds an app may also make its group enforce its role.
+    fn host_user_under(&self, app: &AppDefinition, enforces_role: bool) -> String {
+        let policy = self.host_account_policy(enforces_role);
         let user = users(app).into_iter().next().unwrap_or_default();
         let account = host_user(app, user, policy);
         account.unwrap_or_else(|| user.0.unwrap_or(&self.settings.user).to_owned())

@@ -26,7 +26,7 @@ impl ServicesCore {
         self.resolve_role(app, current, is_enforced)?;
         // `with_closed` decides this later. A mere change of scale must compare as equal here.
         app.closed = current.is_some_and(|current| current.closed);
-        self.authorize(app, current)?;
+        self.authorize(app, current, enforces_role)?;
         if let Some(text) = app
             .labels
             .get(PRIORITY)
