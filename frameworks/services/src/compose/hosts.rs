@@ -30,13 +30,6 @@ struct Tie<'a> {
     is_new: bool,
 }
 
-fn key_of(source: &LocalSource) -> String {
-    match source {
-        LocalSource::HostPath(path) => path.to_string_lossy().into_owned(),
-        LocalSource::NamedVolume(name) => name.clone(),
-    }
-}
-
 impl GroupStorage {
     fn select(&self, is_wanted: impl Fn(&AgentData) -> bool) -> Agents {
         let all = self.agents.iter().enumerate();
@@ -57,7 +50,7 @@ impl GroupStorage {
         if let Some(needed) = self.needed(source) {
             return self.select(|it| needed.contains_key(&it.id));
         }
-        let key = key_of(source);
+        let key = source.path_or_name();
         let with_data = self.select(|it| it.with_data.contains(&key));
         match with_data.is_empty() {
             true => self.select(|it| it.empty.contains(&key)),
@@ -238,7 +231,7 @@ fn note_loss(
     project: &Project<'_>,
     notes: &ComposeWarnings,
 ) {
-    let (present, key) = (project.present, key_of(source));
+    let (present, key) = (project.present, source.path_or_name());
     if present
         .agents
         .iter()

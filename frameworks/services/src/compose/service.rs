@@ -89,7 +89,7 @@ impl ComposeService {
         let is_kept = self.label(DATA) != Some("disposable");
         self.sources()
             .map(|it| it.0)
-            .filter(move |it| is_kept && !it.to_string().contains("{{"))
+            .filter(move |it| is_kept && !it.path_or_name().contains("{{"))
     }
 
     /// Mounts a value of the cluster's secret store as a file.

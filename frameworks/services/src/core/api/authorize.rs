@@ -119,8 +119,8 @@ impl ServicesCore {
         self.choose_host_user_of_volumes(app, enforces_role)
     }
 
-    /// Agents store named volumes by host user. So an image that mounts one keeps its host user,
-    /// whoever changes it, and whichever `user` it gets.
+    /// Agents store named volumes by host user. So an app with an image and a named volume keeps its
+    /// host user, even if another caller updates it or its `user` changes.
     fn choose_host_user_of_volumes(
         &self,
         app: &mut AppDefinition,

@@ -59,6 +59,13 @@ pub(crate) enum LocalSource {
 }
 
 impl LocalSource {
+    pub(crate) fn path_or_name(&self) -> String {
+        match self {
+            Self::HostPath(path) => path.to_string_lossy().into_owned(),
+            Self::NamedVolume(name) => name.clone(),
+        }
+    }
+
     pub(crate) fn into_path(self) -> Option<PathBuf> {
         match self {
             Self::HostPath(path) => Some(path),
