@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use nix::unistd::Pid;
 
-use super::init::tree::descendants;
+use super::sys::tree::descendants;
 use crate::spec::{CpuSample, CpuTarget};
 
 /// The unit of times in `/proc`.

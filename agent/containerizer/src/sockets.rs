@@ -11,7 +11,7 @@ use std::path::Path;
 
 use nix::unistd::Pid;
 
-use super::init::tree::descendants;
+use super::sys::tree::descendants;
 
 const ESTABLISHED: &str = "01";
 /// The agent in `/proc`. A network namespace belongs to a thread, and `self` is the main thread.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use allotment_proto::mesos::ResourceStatistics;
 use nix::unistd::Pid;
 
-use super::init::tree::descendants;
+use super::sys::tree::descendants;
 use crate::spec::ContainerId;
 
 /// The unit of times in `/proc`.

@@ -10,7 +10,7 @@ use nix::sys::time::TimeSpec;
 use nix::time::ClockId;
 use nix::unistd::Pid;
 
-use super::init::tree::descendants;
+use super::sys::tree::descendants;
 
 /// The unit of times in `/proc`, on every architecture that Linux still supports.
 const TICKS_PER_SECOND: f64 = 100.0;

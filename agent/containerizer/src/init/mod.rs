@@ -6,7 +6,7 @@
 //! - `process`: code common to all of them, mainly reaping.
 //! - `next` receives another container for an init, `reuse` prepares the init for it, and `sealed`
 //!   makes that cheaper.
-//! - `logs`: stdout and stderr. `tree`: process trees without their own PID namespace.
+//! - `logs`: stdout and stderr.
 //!
 //! An *init* is a fork of the launcher that supervises one program. An *exec init* supervises an
 //! additional program in a running container.
@@ -19,4 +19,3 @@ mod reuse;
 mod sealed;
 pub(super) mod shared_pid;
 pub(super) mod task;
-pub(crate) mod tree;

@@ -16,9 +16,9 @@ use nix::unistd::{Pid, getpid, write};
 use super::super::protocol::journal::JOURNAL_FD;
 use super::super::protocol::report::{InitIdentity, InitReport};
 use super::super::sys;
+use super::super::sys::tree;
 use super::super::sys::{ReapedChild, ReapedUsage, SpawnStage, WaitMode};
 use super::logs::TaskLogs;
-use super::tree;
 
 /// The descriptor at which the launcher places the write end of the report pipe.
 pub(in super::super) const REPORT_FD: RawFd = 3;

@@ -23,7 +23,6 @@ use nix::unistd::Pid;
 use super::super::init::exec::{ExecInit, ExecLifetime, ExecStdio};
 use super::super::init::process::DESTROY;
 use super::super::init::task::log_settings;
-use super::super::init::tree;
 use super::super::isolators::cgroups::ContainerCgroups;
 use super::super::isolators::user_namespace_of;
 use super::super::protocol::messages::{
@@ -33,6 +32,7 @@ use super::super::protocol::plan::{ProgramDescription, failure_message, task_pla
 use super::super::protocol::report::InitReport;
 use super::super::sys;
 use super::super::sys::Fork;
+use super::super::sys::tree;
 use super::LauncherProcess;
 use super::container::{InitOrigin, LaunchedContainer};
 use super::error::ContainerSpawnError;

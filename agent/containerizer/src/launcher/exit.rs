@@ -7,7 +7,6 @@ use nix::errno::Errno;
 use nix::unistd::{getpid, read};
 
 use super::super::init::process::reap_ended;
-use super::super::init::tree;
 use super::super::isolators::cgroups::{MemoryReport, OomCause};
 use super::super::protocol::messages::{
     ContainerExited, ContainerGone, ContainerStarted, LaunchFailed, launcher_event,
@@ -15,6 +14,7 @@ use super::super::protocol::messages::{
 use super::super::protocol::plan::failure_message;
 use super::super::protocol::report::InitReport;
 use super::super::sys;
+use super::super::sys::tree;
 use super::super::sys::{ReapedUsage, SpawnStage, WaitMode};
 use super::LauncherProcess;
 use super::container::{LaunchedContainer, MemoryWatch};

@@ -13,7 +13,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::init::tree::children;
+use crate::sys::tree::{children, process_ids};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -95,9 +95,4 @@ fn in_namespaces_of(inits: &BTreeSet<i32>) -> impl Iterator<Item = i32> {
     let own = fs::read_link("/proc/self/ns/pid").ok();
     wanted.retain(|it| own.as_ref().is_some_and(|own| own != it));
     process_ids().filter(move |pid| namespace(pid).is_some_and(|it| wanted.contains(&it)))
-}
-
-pub(super) fn process_ids() -> impl Iterator<Item = i32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|it| it.file_name().to_str()?.parse().ok())
 }

@@ -8,7 +8,8 @@ use super::destroyed_volumes::{DestroyedVolume, id_of};
 use super::permissions::directories_in;
 use super::volume_seal::{SealError, require_complete};
 use super::volume_snapshot::is_on_read_only_disk;
-use super::{freeze, named_volumes, volume_transfer};
+use super::{named_volumes, volume_transfer};
+use crate::sys::tree::process_ids;
 
 /// Why a volume cannot be read without its agent.
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +48,7 @@ pub fn rescue_volume(
     require_complete(work_dir, directory)?;
     let real = directory.canonicalize()?;
     if !is_on_read_only_disk(directory)
-        && let Some(pid) = freeze::process_ids().find(|pid| uses(*pid, &real))
+        && let Some(pid) = process_ids().find(|pid| uses(*pid, &real))
     {
         return Err(RescueError::InUse(pid));
     }

@@ -4,7 +4,7 @@
 //! drops its privileges, `mounts` and `pidfd`. `terminal`: pseudo terminals. `fs_user`: file access
 //! as another user. `image_path`: an image opened as its user. `startup`: redirections and other
 //! steps before a task's program. `wrapper`: this program as a task's first program. `ipc`: the
-//! objects in an IPC namespace.
+//! objects in an IPC namespace. `tree`: process trees without their own PID namespace.
 //!
 //! Each unsafe block has its own safety comment. Two facts hold for all of them. The launcher and
 //! every container init have exactly one thread, so no other thread can hold a lock at a fork.
@@ -31,6 +31,7 @@ mod spawn;
 mod starter;
 mod startup;
 mod terminal;
+pub(crate) mod tree;
 mod wrapper;
 
 pub(super) use fs_user::with_file_owner;

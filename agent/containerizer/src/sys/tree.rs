@@ -8,7 +8,7 @@ use nix::unistd::Pid;
 
 /// Every descendant of `root`, excluding `root` itself, the `spared` processes and their
 /// descendants.
-pub(in super::super) fn descendants(root: Pid, spared: &BTreeSet<i32>) -> BTreeSet<i32> {
+pub(crate) fn descendants(root: Pid, spared: &BTreeSet<i32>) -> BTreeSet<i32> {
     let mut found = BTreeSet::new();
     let mut to_visit = vec![root.as_raw()];
     while let Some(parent) = to_visit.pop() {
@@ -42,9 +42,6 @@ pub(crate) fn children(parent: i32) -> Vec<i32> {
 
 /// Finds the children of a process by scanning all processes.
 fn children_by_scan(parent: i32) -> Vec<i32> {
-    let Ok(processes) = fs::read_dir("/proc") else {
-        return Vec::new();
-    };
     let parent_of = |pid: i32| -> Option<i32> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         // The name in parentheses may contain any character. The state and the parent follow the
@@ -52,15 +49,18 @@ fn children_by_scan(parent: i32) -> Vec<i32> {
         let (_, rest) = stat.rsplit_once(')')?;
         rest.split_ascii_whitespace().nth(1)?.parse().ok()
     };
-    processes
-        .flatten()
-        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+    process_ids()
         .filter(|pid| parent_of(*pid) == Some(parent))
         .collect()
 }
 
+pub(crate) fn process_ids() -> impl Iterator<Item = i32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|it| it.file_name().to_str()?.parse().ok())
+}
+
 /// Sends `signal` to every descendant of `root` but the `spared`.
-pub(super) fn signal_tree(root: Pid, signal: Signal, spared: &BTreeSet<i32>) {
+pub(crate) fn signal_tree(root: Pid, signal: Signal, spared: &BTreeSet<i32>) {
     for pid in descendants(root, spared) {
         let _ = kill(Pid::from_raw(pid), signal);
     }
@@ -68,7 +68,7 @@ pub(super) fn signal_tree(root: Pid, signal: Signal, spared: &BTreeSet<i32>) {
 
 /// Kills every descendant of `root` except the `spared`. Processes forked in the meantime have
 /// `root` as their nearest subreaper and are found by the next call.
-pub(in super::super) fn kill_tree(root: Pid, spared: &BTreeSet<i32>) {
+pub(crate) fn kill_tree(root: Pid, spared: &BTreeSet<i32>) {
     // Stop them first, so that no process can fork between being listed and being killed.
     let mut stopped = BTreeSet::new();
     for _ in 0..100 {
