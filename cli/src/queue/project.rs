@@ -137,19 +137,20 @@ pub(crate) fn choose(request: &ProjectRequest) -> anyhow::Result<(ProjectChoice,
     Ok((choice, notes.iter().any(Option::is_some)))
 }
 
-/// Tells the user if a command is about to run without the directory that it may need.
-pub(crate) fn note_if_unnamed(request: &ProjectRequest, words: &[impl AsRef<[u8]>]) {
+/// Tells the user if a command is about to run without the directory that it may need, and
+/// returns whether it has.
+pub(crate) fn note_if_unnamed(request: &ProjectRequest, words: &[impl AsRef<[u8]>]) -> bool {
     let has_marker = |name: &&str| request.current.join(name).exists();
     // Inline code and a map's command may have a pattern that no shell here expands.
     let is_all = |word: &[u8]| {
         let has = |part: &[u8]| word.windows(part.len()).any(|it| it == part);
         matches!(word, b"." | b"./") || has(b"*.") && !has(b"://") || SEARCHES.into_iter().any(has)
     };
-    if request.directory.is_none()
+    let is_missed = request.directory.is_none()
         && request.named.paths.is_empty()
         && request.named.outside.is_none()
-        && (words.iter().any(|it| is_all(it.as_ref())) || PROJECT_MARKERS.iter().any(has_marker))
-    {
+        && (words.iter().any(|it| is_all(it.as_ref())) || PROJECT_MARKERS.iter().any(has_marker));
+    if is_missed {
         output::note(match request.has_own_files {
             true => {
                 "this directory is not sent, except for the inputs; if the command needs more of it, pass `--project .`"
@@ -159,6 +160,7 @@ pub(crate) fn note_if_unnamed(request: &ProjectRequest, words: &[impl AsRef<[u8]
             }
         });
     }
+    is_missed
 }
 
 /// Tells the user if a file or a pipe waits on stdin, which the command will not get. A shell loop

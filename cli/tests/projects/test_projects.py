@@ -331,6 +331,31 @@ class Commands(Cluster):
         for command in ["run -- sh -c 'grep -r x | wc'", "map 'cat {.}*' ::: a.csv", "map 'ls $(dirname {})' ::: a.csv"]:
             self.assertIn("this directory is not sent", self.sh(f"touch a.csv; allot {command}")[1])
 
+    def test_a_map_of_inputs_says_what_it_sends_and_that_it_has_repeated_a_command(self):
+        _, said = self.sh("touch a.csv; ! allot map --retries 1 'cat {}; exit 1' ::: a.csv")
+        self.assertIn("sending only the files that each command names", said)
+        self.assertIn("only its last run returns files", said)
+        self.assertEqual(self.sh("allot map echo ::: word"), ("word\n", ""))
+
+    def test_a_command_that_sorts_in_another_locale_gets_a_note(self):
+        self.write("go.sh", "printf 'a\\nB\\n' | sort")
+        for command in ["run %s -- sh go.sh", "job run --wait %s -- sh go.sh", "map %s 'sort {}' ::: go.sh"]:
+            self.assertIn("yours is de_DE", self.sh(f"LC_COLLATE=de_DE.UTF-8 allot {command % ''}")[1])
+            self.assertNotIn("yours is", self.sh(f"LC_COLLATE=de_DE.UTF-8 allot {command % '--env LC_ALL=de_DE.UTF-8'}")[1])
+
+    def test_a_computed_path_outside_the_project_gets_a_note(self):
+        self.write("../data/a.csv", "1")
+        for line, note in [
+            ("Path(__file__).resolve().parent.parent / 'data'", "../data is not sent"),
+            ("Path('..', 'data')", "../data is not sent"),
+            ("Path.home() / 'data'", f"mentions {self.home}/data"),
+            ("Path.home() / 'missing'", None),
+            ("Path('data')", None),
+        ]:
+            self.write("count.py", f"from pathlib import Path\nprint(list(({line}).glob('*')))")
+            said = self.sh("allot run -- python3 count.py")[1]
+            self.assertIn(note, said) if note else self.assertNotIn("note", said)
+
     def test_groups_and_acls_that_would_be_lost_are_named(self):
         self.write("go.sh", "cp f g")
         denial = [(1, 6, -1), (2, 0, 77), (4, 4, -1), (16, 4, -1), (32, 4, -1)]
@@ -611,6 +636,20 @@ class Executor(Cluster):
                 pool.submit(int).result()
             """)
         self.assertIn("an ACL protects late", said)
+
+    def test_a_path_outside_that_a_call_gets_and_a_stale_memory_map_get_a_note(self):
+        self.write("../data/a.csv", "1")
+        self.write("counts", "1")
+        printed, said = self.python("""
+            import glob, mmap, sys
+            with Executor(1, cpus=0.1, mem=128) as pool, open("counts", "rb") as file:
+                print(*pool.map(os.path.exists, [sys.executable, os.path.abspath("counts"), "/no/such/file"]))
+                print(pool.submit(glob.glob, "*", root_dir=Path.cwd().with_name("da" + "ta")).result())
+                mapped = mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)
+                pool.submit(Path("counts").write_text, "2").result()
+            """)
+        self.assertEqual(printed, "True True False\n[]\n")
+        self.assertEqual(re.findall(r"a call \w+ ([^,]+)", said), [f"{self.home}/data", "changed counts"], said)
 
     def test_a_log_that_a_worker_keeps_open_loses_no_line(self):
         printed, _ = self.python("""

@@ -6,7 +6,7 @@
 //!   goes with it. [`selection`] lists the files, without the [`omission`]s and what `ignore_files`
 //!   exclude, with the help of `git` and within the limits of `size`. [`snapshot`] reads them into a
 //!   [`manifest`] of [`digest`]s with their `origin`, and `named_files` those of one input of a map.
-//!   `access` has the rules for groups and ACLs, which stay at home.
+//!   `access` has the rules for groups and ACLs, which stay at home, as does the locale of `collation`.
 //!   `live` follows the later changes for an executor, also those through `memory_maps`.
 //! - The queue and the agents store the contents in [`packs`]. A [`task`] says where to get them.
 //! - A `tracked` directory shows what a command has changed, and `watch` where to look. An agent's is
@@ -24,6 +24,7 @@ mod archive;
 pub mod cache;
 pub mod checkout;
 pub mod choice;
+mod collation;
 mod collect;
 pub mod command;
 #[cfg_attr(
@@ -66,6 +67,7 @@ mod watch;
 pub mod internal {
     pub use crate::access::{AccessNote, inherit_access, is_shared_directory};
     pub use crate::archive::{DataChecksum, MAGIC, ResultHeader, archive_end, file_header};
+    pub use crate::collation::{COLLATION_VARIABLE, collation_for, collation_remark};
     pub use crate::collect::{stream_results, verify, write_results};
     pub use crate::leftovers::{LEFTOVERS_FILE, LEFTOVERS_REMARK, LEFTOVERS_TIME};
     pub use crate::live::LiveProject;

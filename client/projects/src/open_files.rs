@@ -79,6 +79,17 @@ pub fn written_inodes(process: u32) -> BTreeSet<u64> {
         .collect()
 }
 
+/// Whether a process has a file open only for reading, as Python has for such a memory map.
+pub(crate) fn has_reader(process: u32, directory: &File, name: &[u8]) -> bool {
+    let Ok(file) = rustix::fs::statat(directory, name, rustix::fs::AtFlags::SYMLINK_NOFOLLOW)
+    else {
+        return false;
+    };
+    let mut open =
+        descriptors(process, 0o600, 0o400).filter_map(|link| rustix::fs::stat(link).ok());
+    open.any(|it| (it.st_dev, it.st_ino) == (file.st_dev, file.st_ino))
+}
+
 /// A file below `top` that a process has open only for writing. Databases also read theirs, and
 /// flush them at each commit.
 pub fn written_file_below(process: u32, top: &Path) -> Option<PathBuf> {

@@ -80,16 +80,25 @@ pub struct ProjectOrigin {
     /// The absolute paths outside it that the user has, and that its command may need.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mentioned: Vec<String>,
+    /// The locale by which the user sorts, if its command does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collation: Option<String>,
 }
 
 impl ProjectOrigin {
-    pub(crate) fn of(root: &Path, is_whole: bool, mentioned: Vec<String>) -> Option<Self> {
+    pub(crate) fn of(
+        root: &Path,
+        is_whole: bool,
+        mentioned: Vec<String>,
+        collation: Option<String>,
+    ) -> Option<Self> {
         Some(Self {
             directory: DirectoryIdentity::of(root.to_owned())?,
             host: kernel_value("hostname"),
             is_whole,
             umask: Some(*crate::files::UMASK),
             mentioned,
+            collation,
         })
     }
 

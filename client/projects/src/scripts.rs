@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
+use crate::collation::collation_for;
 use crate::command::NamedPaths;
 use crate::files::{self, as_path};
 use crate::selection::Selection;
@@ -13,12 +14,28 @@ use crate::selection::Selection;
 pub(crate) const BUILD_FILES: [&[u8]; 4] = [b"GNUmakefile", b"Makefile", b"Snakefile", b"makefile"];
 /// What these do to a file does not come back.
 const ACCESS_PROGRAMS: [&str; 3] = ["chgrp", "chown", "setfacl"];
+/// With one of these, a program computes the directory above its own.
+const UPWARD_IDIOMS: [&str; 9] = [
+    "\"..\"",
+    "'..'",
+    "/..",
+    ".parent.parent",
+    ".parents[",
+    "cwd().parent",
+    "dirname(dirname(",
+    "dirname(os.path.dirname(",
+    "pardir",
+];
+/// And with one of these, the home directory.
+const HOME_IDIOMS: [&str; 5] = ["\"HOME\"", "'HOME'", "\"~\"", "'~'", ".home()"];
 const SCRIPTS_MAX: usize = 100;
 const SCRIPT_LEN_MAX: u64 = 256 << 10;
 const TOTAL_LEN_MAX: u64 = 2 << 20;
 /// How many paths the client looks up.
 const CANDIDATES_MAX: usize = 200;
-/// How many of them an agent looks up.
+/// How many strings may be the name of a file in a computed directory.
+const NAMES_MAX: usize = 2000;
+/// How many paths an agent looks up.
 pub const MENTIONED_MAX: usize = 16;
 /// Every machine has its own.
 const MACHINE_DIRECTORIES: [&str; 9] = [
@@ -34,6 +51,8 @@ pub(crate) struct Mentions {
     pub(crate) absolute: Vec<String>,
     /// One of [`ACCESS_PROGRAMS`].
     pub(crate) access_program: Option<&'static str>,
+    /// The user's, if the command sorts.
+    pub(crate) collation: Option<String>,
 }
 
 fn is_in_path(byte: &u8) -> bool {
@@ -92,6 +111,39 @@ fn paths_after<'a>(text: &'a [u8], start: &'a str) -> impl Iterator<Item = (&'a 
     })
 }
 
+/// The names that may continue a directory that is computed with one of the `idioms`: those that start
+/// a string or follow `/../` or a variable, and that the `project` does not have itself.
+fn names_below<'a>(texts: &'a [Vec<u8>], idioms: &[&str], project: &Path) -> BTreeSet<&'a Path> {
+    let has = |text: &[u8], part: &str| memchr::memmem::find(text, part.as_bytes()).is_some();
+    let mut names = BTreeSet::new();
+    if texts
+        .iter()
+        .any(|text| idioms.iter().any(|it| has(text, it)))
+    {
+        for (text, start) in texts
+            .iter()
+            .flat_map(|text| ["\"", "'", "/../", "}/"].map(|it| (text, it)))
+        {
+            for at in memchr::memmem::find_iter(text, start.as_bytes()) {
+                let rest = &text[at + start.len()..];
+                let rest = rest.strip_prefix(b"/").unwrap_or(rest);
+                let len = rest
+                    .iter()
+                    .take_while(|it| is_in_path(it) && **it != b'/')
+                    .count();
+                if len > 0
+                    && rest[0] != b'.'
+                    && rest.get(len).is_none_or(|it| b"\"'/ \n".contains(it))
+                {
+                    names.insert(as_path(&rest[..len]));
+                }
+            }
+        }
+    }
+    let names = names.into_iter().take(NAMES_MAX);
+    names.filter(|it| !project.join(it).exists()).collect()
+}
+
 impl Mentions {
     /// `current` is the directory in which the command has `named` its files.
     pub(crate) fn find(selection: &Selection, current: &Path, named: &NamedPaths) -> Self {
@@ -100,6 +152,7 @@ impl Mentions {
         };
         let texts = texts(selection, start.as_os_str().as_bytes(), named);
         Self {
+            collation: collation_for(&texts),
             relative: relative(&texts, &selection.root, current),
             absolute: absolute(&texts, &selection.root),
             access_program: ACCESS_PROGRAMS.into_iter().find(|name| {
@@ -119,10 +172,13 @@ fn relative(texts: &[Vec<u8>], root: &Path, current: &Path) -> Option<PathBuf> {
         rest.iter().nth(n_up).filter(|it| !is_hidden(it.as_ref()))?;
         Some(Path::new("..").join(PathBuf::from_iter(rest.iter().take(n_up + 1))))
     });
+    let computed = names_below(texts, &UPWARD_IDIOMS, current).into_iter();
+    let computed = computed.map(|it| Path::new("..").join(it));
     let is_outside = |it: PathBuf| !it.starts_with(root) && !root.starts_with(it);
     (BTreeSet::from_iter(entries)
         .into_iter()
         .take(CANDIDATES_MAX))
+    .chain(computed)
     .find(|it| current.join(it).canonicalize().is_ok_and(is_outside))
 }
 
@@ -148,6 +204,12 @@ fn absolute(texts: &[Vec<u8>], root: &Path) -> Vec<String> {
         let paths = paths.map(|(it, is_open)| (top.join(it), is_open));
         let paths = paths.filter(|(it, _)| is_outside(it));
         candidates.extend(paths.take(CANDIDATES_MAX - candidates.len()));
+    }
+    if let Some(home) = std::env::home_dir() {
+        let computed = names_below(texts, &HOME_IDIOMS, root)
+            .into_iter()
+            .map(|it| home.join(it));
+        candidates.extend(computed.filter(|it| it.exists()).map(|it| (it, false)));
     }
     let found = candidates.iter().filter_map(|(path, is_open)| {
         let is_wanted = |it: &&Path| is_in_tmp(it) && !is_open || it.exists();

@@ -77,6 +77,8 @@ pub struct Selection {
     pub(crate) mentioned: Vec<String>,
     /// A program that its command mentions, and that sets owners, groups or ACLs.
     pub(crate) access_program: Option<&'static str>,
+    /// The user's locale, if its command sorts.
+    pub(crate) collation: Option<String>,
 }
 
 /// The rules of each directory that was listed.
@@ -212,6 +214,7 @@ impl Selection {
             is_whole: false,
             mentioned: Vec::new(),
             access_program: None,
+            collation: None,
         }
     }
 

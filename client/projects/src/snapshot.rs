@@ -46,6 +46,7 @@ impl Snapshot {
             mut omitted,
             is_whole,
             mentioned,
+            collation,
             ..
         } = selection;
         let mut cache = cache.and_then(|directory| DigestCache::open(directory, &root).ok());
@@ -65,7 +66,7 @@ impl Snapshot {
                 ..ManifestEntry::default()
             });
         }
-        let origin = ProjectOrigin::of(&root, is_whole, mentioned);
+        let origin = ProjectOrigin::of(&root, is_whole, mentioned, collation);
         entries[0].origin = origin.and_then(|it| serde_json::to_string(&it).ok());
         let manifest = Manifest::new(entries)?;
         Ok(Self {

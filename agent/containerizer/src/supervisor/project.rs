@@ -50,9 +50,22 @@ pub(super) fn file_system(
         .volumes
         .iter()
         .map(|it| PathBuf::from(&it.container_path));
+    let is_locale = |(name, _): &(String, String)| name == "LANG" || name.starts_with("LC_");
+    let mut locale = Vec::from_iter(
+        launch
+            .environment
+            .iter()
+            .filter(|it| is_locale(it))
+            .cloned(),
+    );
+    if let Some(image) = image {
+        let all = image.record.environment(&launch.environment, false);
+        locale = all.into_iter().filter(is_locale).collect();
+    }
     TaskFileSystem {
         root: layers.map_or(host_root, TaskRoot::Image),
         volumes: volumes.filter(|it| it.is_absolute()).collect(),
+        locale,
     }
 }
 

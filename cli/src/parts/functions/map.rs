@@ -19,6 +19,7 @@ use allotment_functions::link::LinkError;
 use allotment_functions::map::MapRun;
 use allotment_functions::map::joblog::FinishedItems;
 use allotment_functions::worker::MAP_DIRECTORY;
+use allotment_projects::internal::{COLLATION_VARIABLE, collation_for};
 use allotment_security::Credentials;
 use hyper::StatusCode;
 use tokio::sync::oneshot;
@@ -78,6 +79,8 @@ fn temporary(
     definition.handler = inputs.summary();
     if let Some(project) = project {
         add_project(&mut definition, project);
+    } else if let Some(collation) = collation_for(&inputs.words) {
+        (definition.environment).insert(COLLATION_VARIABLE.to_owned(), collation);
     }
     if args.shared {
         let directory = std::env::current_dir()?.display().to_string();

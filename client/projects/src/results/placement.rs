@@ -13,7 +13,7 @@ use crate::delivery::ResultOrigin;
 use crate::digest::read_chunks;
 use crate::files::{self, FileStamp};
 use crate::notes::ResultNote;
-use crate::open_files::{has_writer, lock_file};
+use crate::open_files::{has_reader, has_writer, lock_file};
 use crate::{journals, result_mark};
 
 /// What a name in the user's directory holds.
@@ -304,6 +304,14 @@ impl ResultDelivery<'_> {
                 if is_seen && let Err(error) = self.keep_seen(at, existing, Replacement::ByRename) {
                     self.unkept = Some(error);
                     return Ok(Vacancy::Blocked);
+                }
+                if is_seen
+                    && (self.directory.caller).is_some_and(|it| has_reader(it, directory, name))
+                {
+                    self.report.note(ResultNote::Remark(format!(
+                        "a call has changed {}, which you have open or mapped; open it again to read the new contents",
+                        files::as_path(&header.path).display()
+                    )));
                 }
                 return Ok(Vacancy::Replaceable);
             }

@@ -27,6 +27,7 @@ from . import _records as records
 from ._checkpoint import Checkpoint
 from ._encoding import EncodedCall
 from ._errors import ClusterError, WorkerLostError
+from ._outside_paths import explain
 from ._records import NUMBER, record
 from ._relay import Relay
 from ._results import load_exception
@@ -261,7 +262,8 @@ class Dispatcher(threading.Thread):
             for call in self._running.values():
                 self._queue(call)
         elif kind == records.NOTE:
-            self._note(data.decode())
+            if note := explain(data.decode()):
+                self._note(note)
         elif call := self._running.get(self._current_index):
             self._on_call_record(call, kind, data)
 

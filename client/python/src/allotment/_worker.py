@@ -17,6 +17,7 @@ from typing import Any
 
 from . import _records as records
 from ._objects import ObjectCache, main_namespace
+from ._outside_paths import OutsidePaths
 from ._records import RecordSocket, record
 from ._results import ResultPickler, describe_exception
 from ._sources import ImportedSources
@@ -43,6 +44,7 @@ class Worker:
         self._generation = 0
         self._sources = ImportedSources()
         self._unfinished = UnfinishedWork()
+        self._outside = OutsidePaths()
         Worker.current = self
 
     @property
@@ -74,7 +76,7 @@ class Worker:
             self._sources.update()
             if self._generation != generation:
                 self._note_old_code()
-            for note in self._unfinished.take_notes():
+            for note in self._unfinished.take_notes() + self._outside.take_reports():
                 self._note(note)
             n_calls += 1
             is_last = ending == records.NOT_INITIALIZED or n_calls == self._setup["calls_max"]
@@ -121,6 +123,8 @@ class Worker:
             function, args, kwargs = self._objects.load(payload)
             namespace.update(self._own_globals)
             before = namespace.copy()
+            if self._settings["copy"]:
+                self._outside.search((*args, *kwargs.values(), *before.values()))
             try:
                 result = function(*args, **kwargs)
             finally:
@@ -146,6 +150,7 @@ class Worker:
             self._note(self._setup["project"])
         paths = self._setup["paths" if self._settings["has_own_packages"] else "source_paths"]
         sys.path[1:1] = [self._local_path(path) for path in paths]
+        self._outside = OutsidePaths(self._setup["root"], self._settings["copy"] or self._setup["root"])
         if directory := self._setup.get("directory"):
             self._enter(directory)
         initializer, args = self._objects.load(self._setup["initializer"])

@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use allotment_framework_sdk::runtime::now;
 use allotment_projects::cache::ENVIRONMENT_VARIABLE;
-use allotment_projects::internal::{LEFTOVERS_REMARK, LEFTOVERS_TIME};
+use allotment_projects::internal::{
+    COLLATION_VARIABLE, LEFTOVERS_REMARK, LEFTOVERS_TIME, collation_remark,
+};
 use bytes::Bytes;
 use nix::libc::SIGKILL;
 use prost::Message as _;
@@ -99,6 +101,8 @@ struct JobRunner {
     host: String,
     /// Once the user has heard of killed processes, later commands do not wait for theirs.
     has_killed_leftovers: bool,
+    /// What the user is told with the first result.
+    remark: Option<String>,
     buffers: [Vec<u8>; 2],
 }
 
@@ -144,6 +148,11 @@ impl JobRunner {
         };
         let finish = async {
             let exit = self.wait(group, stream).await?;
+            if let Some(remark) = self.remark.take() {
+                stream
+                    .add(|it| it.file = Some(Workspace::remark(remark)))
+                    .await;
+            }
             if self.shared.is_none() && !is_killed(&exit) {
                 let files = self.workspace.changes(&spec.returned)?;
                 let replaces = files.iter().any(|(it, _)| it.base.is_some());
@@ -259,6 +268,8 @@ pub(super) fn start(
         timeout: Duration::from_secs(program.settings.timeout_secs.into()),
         host: host.to_string_lossy().into_owned(),
         has_killed_leftovers: false,
+        remark: (std::env::var(COLLATION_VARIABLE).ok())
+            .and_then(|it| collation_remark(&it, |name| std::env::var(name).ok())),
         buffers: [vec![0; READ_LEN], vec![0; READ_LEN]],
     };
     let calls = Arc::clone(calls);

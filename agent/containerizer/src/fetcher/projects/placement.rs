@@ -8,7 +8,9 @@ use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use allotment_projects::internal::{MENTIONED_MAX, ProjectOrigin, ProjectPlace, is_in_tmp};
+use allotment_projects::internal::{
+    MENTIONED_MAX, ProjectOrigin, ProjectPlace, collation_remark, is_in_tmp,
+};
 use nix::sys::statfs::{AUTOFS_SUPER_MAGIC, statfs};
 
 use crate::protocol::messages::ProjectMount;
@@ -39,6 +41,8 @@ pub(crate) struct TaskFileSystem {
     pub(crate) root: TaskRoot,
     /// The absolute mount points of its volumes.
     pub(crate) volumes: Vec<PathBuf>,
+    /// Its variables that choose a locale. A later one overrides an earlier one.
+    pub(crate) locale: Vec<(String, String)>,
 }
 
 impl TaskFileSystem {
@@ -105,6 +109,9 @@ pub(super) fn prepare(
     place: &mut ProjectPlace,
 ) -> Option<ProjectPlacement> {
     if let Some(origin) = origin {
+        let variable = |name: &str| Some(task.locale.iter().rfind(|it| it.0 == name)?.1.clone());
+        (place.remarks)
+            .extend((origin.collation.iter()).filter_map(|it| collation_remark(it, variable)));
         let lacks = |path: &&String| {
             task.lacks(path.as_ref()) || is_in_tmp(path.as_ref()) && !origin.is_here()
         };

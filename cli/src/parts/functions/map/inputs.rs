@@ -78,7 +78,7 @@ pub(super) struct MapInputs {
     sources: Sources,
     /// The `--input` files of a function.
     events: Vec<PathBuf>,
-    words: Values,
+    pub(super) words: Values,
     /// `None` for a function.
     pub(super) command: Option<Template>,
     /// The start of a function's lines in the job log.
@@ -92,6 +92,8 @@ pub(super) struct MapInputs {
     drops_values: bool,
     uploads: Uploads,
     sends_inputs: bool,
+    /// Whether the user has yet to hear that commands get only the files that they name.
+    lacks_project: bool,
     has_joblog: bool,
 }
 
@@ -284,6 +286,7 @@ impl MapInputs {
             drops_values: count == Some(0),
             uploads: Uploads::default(),
             sends_inputs: !args.shared && !args.no_transfer && !args.dry_run,
+            lacks_project: false,
             has_joblog: args.joblog.is_some(),
             sources,
             events,
@@ -304,8 +307,9 @@ impl MapInputs {
         // The archive has the named files in any case, and says which ones it lacks.
         (request.has_own_files, request.named.outside) = (true, None);
         let (current, is_unnamed) = (request.current.clone(), request.named.paths.is_empty());
-        project::note_if_unnamed(&request, &self.words);
+        let has_note = project::note_if_unnamed(&request, &self.words);
         let sent = project::send(ctx, Some(request)).await?;
+        self.lacks_project = sent.is_none() && is_unnamed && !has_note;
         if sent.is_none() && !is_unnamed {
             output::note(&format!(
                 "the workers get only the named files, and what they write by an absolute path below {} does not come back",
@@ -452,6 +456,7 @@ impl MapInputs {
             }
             let mut reader = MapInputReader {
                 uploads: std::mem::take(&mut self.uploads),
+                unannounced: self.lacks_project.then(|| bar.clone()),
                 inputs: &self,
                 notes: LimitedNotes::new(bar.clone()),
                 access_notes: (self.sends_inputs && is_shared_directory(".".as_ref()))
@@ -524,6 +529,8 @@ type MapInputChunk = anyhow::Result<Vec<MapInput<MapItem>>>;
 struct MapInputReader<'a> {
     inputs: &'a MapInputs,
     uploads: Uploads,
+    /// Set until the first input file of a map without a project is sent.
+    unannounced: Option<ProgressBar>,
     notes: LimitedNotes<NotSent>,
     /// Set in a shared directory, whose inputs may be protected from some of its users.
     access_notes: Option<LimitedNotes<AccessNote>>,
@@ -557,6 +564,10 @@ impl MapInputReader<'_> {
             );
             self.uploads
                 .add_files(&mut spec, self.inputs.sends_inputs.then_some(values));
+            if let Some(bar) = self.unannounced.take_if(|_| !spec.files.is_empty()) {
+                let line = "sending only the files that each command names; `--project .` sends this directory";
+                bar.suspend(|| output::status_line(line));
+            }
             self.uploads
                 .omissions
                 .drain(..)

@@ -7,6 +7,7 @@ use std::io::IsTerminal as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use allotment_functions::internal::result_files::ResultFiles;
@@ -70,6 +71,8 @@ pub(super) struct MapResults {
     has_project: bool,
     /// Whether a command has ended without its files, for example for its memory.
     has_lost_files: bool,
+    /// Whether a command has run again, which discards the files of its earlier run.
+    has_repeated: AtomicBool,
     /// If the first result cannot start, no other can.
     checks_start: bool,
     /// By number. `None` was printed by an earlier run.
@@ -120,6 +123,7 @@ impl MapResults {
             returns_files: !args.is_function() && !args.shared,
             has_project: project.is_some(),
             has_lost_files: false,
+            has_repeated: AtomicBool::new(false),
             checks_start: inputs
                 .command
                 .as_ref()
@@ -345,6 +349,9 @@ impl MapResults {
         if self.returns_files && (self.has_lost_files || matches!(end, MapEnd::Interrupted)) {
             output::note("the files of unfinished commands do not come back");
         }
+        if self.returns_files && *self.has_repeated.get_mut() {
+            output::note("a command ran more than once, and only its last run returns files");
+        }
         match end {
             MapEnd::Failed(error) => return Err(error),
             MapEnd::Interrupted => return Ok(ExitCode::from(super::INTERRUPTED)),
@@ -389,7 +396,9 @@ impl Consumer<MapItem> for MapResults {
         let retries = self
             .retries
             .unwrap_or(if has_exited { 0 } else { DEFAULT_RETRIES });
-        n_repeats < retries && self.failure(outcome).is_some()
+        let repeats = n_repeats < retries && self.failure(outcome).is_some();
+        (self.has_repeated).fetch_or(repeats && !outcome.is_start_failure(), Ordering::Relaxed);
+        repeats
     }
 
     fn on_results(
