@@ -1,11 +1,12 @@
 //! `allot volume`: the data on the agents' disks.
 //!
 //! - [`crate::inventory`]: the agents' volumes, joined with the frameworks' claims.
-//! - `export`, with `series` for directories and `offline` for an agent that does not run.
+//! - `export`, with its `hooks`, `series` for directories and `offline` for an agent that does not run.
 //! - `archive`: import and restore. `relocate`: move and remove.
 
 mod archive;
 mod export;
+mod hooks;
 mod offline;
 mod relocate;
 mod series;

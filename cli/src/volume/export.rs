@@ -5,26 +5,24 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use allotment_batch::condor::TaskCommand;
 use allotment_files::internal::Draft;
-use allotment_operator::task;
 use anyhow::{Context as _, bail, ensure};
 use futures_util::TryStreamExt as _;
 use serde_json::json;
 
+use super::hooks::ExportHooks;
 use super::{VolumeSelector, offline, series};
 use crate::context::CliContext;
 use crate::exit::usage;
 use crate::inventory::node::AgentVolumeClient;
 use crate::inventory::{ListedVolume, ListedVolumeKind, VolumeInventory};
-use crate::task_io::exec;
 use crate::{components, files, output, repetition, signals};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct VolumeExportArgs {
     /// Volume id or name, or its owner, such as /db or default/data-db-0
     #[arg(required_unless_present = "all")]
-    volume: Option<String>,
+    pub(super) volume: Option<String>,
     /// The file to write, - for standard output, or a directory for files named after the time
     #[arg(value_name = "FILE|DIR", required_unless_present = "all")]
     path: Option<PathBuf>,
@@ -48,10 +46,10 @@ pub(super) struct VolumeExportArgs {
     no_freeze: bool,
     /// Run this shell command in the volume's task first [default: none]
     #[arg(long, value_name = "COMMAND")]
-    before: Option<String>,
+    pub(super) before: Option<String>,
     /// Run this shell command there once the files are copied, also after a failure [default: none]
     #[arg(long, value_name = "COMMAND")]
-    after: Option<String>,
+    pub(super) after: Option<String>,
     /// Read the volume from an agent's work directory on this machine, without a cluster [default: ask the agent]
     #[arg(long, value_name = "DIR", conflicts_with_all = ["node", "all", "every", "keep", "freeze", "before", "after"])]
     work_dir: Option<PathBuf>,
@@ -135,30 +133,38 @@ pub(super) async fn run(ctx: &CliContext, args: &VolumeExportArgs) -> anyhow::Re
     }
     let is_directory =
         is_series || path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
+    let hooks = &ExportHooks::new(ctx, args);
     let round = async || match &selector {
-        Some(selector) if !is_directory => to_file(ctx, args, selector, path).await,
-        _ => to_directory(ctx, args, selector.as_ref(), path).await,
+        Some(selector) if !is_directory => to_file(ctx, hooks, selector, path).await,
+        _ => to_directory(ctx, hooks, selector.as_ref(), path).await,
+    };
+    let rounds = async {
+        match args.every {
+            Some(period) => repetition::repeat(period, round).await,
+            None => round().await,
+        }
     };
     // Dropping an unfinished export removes its temporary file.
     let stopped = signals::shutdown_requested()?;
-    match args.every {
-        Some(period) => tokio::select! {
-            ended = repetition::repeat(period, round) => ended,
-            () = stopped => Ok(()),
-        },
-        None => tokio::select! {
-            ended = round() => ended,
-            () = stopped => bail!("the export was interrupted by a signal{}", match args.after {
-                Some(_) => "; the command of --after may not have run",
-                None => "",
-            }),
-        },
+    tokio::select! {
+        ended = rounds => return ended,
+        () = stopped => {}
     }
+    let stopped_again = signals::shutdown_requested()?;
+    tokio::select! {
+        ended = hooks.after() => ended?,
+        () = stopped_again => bail!("the command of --after was interrupted by a signal"),
+    }
+    ensure!(
+        args.every.is_some(),
+        "the export was interrupted by a signal"
+    );
+    Ok(())
 }
 
 async fn to_file(
     ctx: &CliContext,
-    args: &VolumeExportArgs,
+    hooks: &ExportHooks<'_>,
     selector: &VolumeSelector,
     file: &Path,
 ) -> anyhow::Result<()> {
@@ -179,7 +185,7 @@ async fn to_file(
     let node = all.node(&volume.agent_id).await?;
     save(
         ctx,
-        args,
+        hooks,
         &node,
         vec![(volume, out)],
         !volume.tasks.is_empty(),
@@ -196,10 +202,11 @@ fn have_common_task(one: &ListedVolume, other: &ListedVolume) -> bool {
 /// Goes on after a volume has failed.
 async fn to_directory(
     ctx: &CliContext,
-    args: &VolumeExportArgs,
+    hooks: &ExportHooks<'_>,
     selector: Option<&VolumeSelector>,
     directory: &Path,
 ) -> anyhow::Result<()> {
+    let args = hooks.args;
     let node = match &args.node {
         Some(name) => Some(allotment_operator::node::find(ctx, name).await?.id),
         None => None,
@@ -253,7 +260,7 @@ async fn to_directory(
             let needs_snapshot = !first.tasks.is_empty() || !first.claims.is_empty();
             save(
                 ctx,
-                args,
+                hooks,
                 &all.node(&first.agent_id).await?,
                 outputs,
                 needs_snapshot,
@@ -278,24 +285,21 @@ async fn to_directory(
 /// Exports volumes of one node, and records that.
 async fn save(
     ctx: &CliContext,
-    args: &VolumeExportArgs,
+    hooks: &ExportHooks<'_>,
     node: &AgentVolumeClient,
     mut outputs: Vec<(&ListedVolume, ArchiveOutput)>,
     needs_snapshot: bool,
 ) -> anyhow::Result<()> {
-    let mut frozen_for = None;
+    let (args, mut frozen_for) = (hooks.args, None);
     if needs_snapshot {
         let volumes = outputs.iter().map(|(it, _)| it.files().cloned());
         let (volumes, first) = (volumes.collect::<anyhow::Result<_>>()?, outputs[0].0);
         let taken = async {
-            run_hook(ctx, args, first, ("--before", &args.before)).await?;
+            hooks.before(first).await?;
             node.snapshot(volumes, (!args.no_freeze).then_some(args.freeze))
                 .await
         };
-        let (taken, after) = (
-            taken.await,
-            run_hook(ctx, args, first, ("--after", &args.after)).await,
-        );
+        let (taken, after) = (taken.await, hooks.after().await);
         if let (Err(_), Err(error)) = (&taken, &after) {
             output::print_error(&format!("{error:#}"));
         }
@@ -342,39 +346,5 @@ async fn save(
         });
         output::done(ctx.output, result, &(line + &String::from_iter(deletions)))?;
     }
-    Ok(())
-}
-
-/// Runs the command of a flag in the volume's task. A volume without one is consistent already.
-async fn run_hook(
-    ctx: &CliContext,
-    args: &VolumeExportArgs,
-    volume: &ListedVolume,
-    (flag, command): (&str, &Option<String>),
-) -> anyhow::Result<()> {
-    let (Some(command), Some(first)) = (command, volume.tasks.first()) else {
-        return Ok(());
-    };
-    let prefix = task::prefix_of_app(args.volume.as_deref().unwrap_or_default());
-    let id = volume.tasks.iter().find(|it| it.starts_with(&prefix));
-    let id = id.or_else(|| (volume.tasks.len() == 1).then_some(first)).ok_or_else(|| {
-        usage(format!("several tasks use {}; name the app in which {flag} should run instead of the volume", volume.id))
-    })?;
-    let command = TaskCommand {
-        task: id.clone(),
-        reads_stdin: false,
-        has_terminal: false,
-        variables: Default::default(),
-        // Standard output may have the archive.
-        arguments: ["sh", "-c", &format!("exec >&2\n{command}")]
-            .map(str::to_owned)
-            .into(),
-    };
-    let code = exec::run(&task::find_running(ctx, id).await?, command.into()).await;
-    let code = code.with_context(|| format!("cannot run the command of {flag} in task {id}"))?;
-    ensure!(
-        code == 0,
-        "the command of {flag} exited with {code} in task {id}, so nothing is exported"
-    );
     Ok(())
 }

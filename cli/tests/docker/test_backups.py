@@ -134,6 +134,11 @@ class Cluster(unittest.TestCase):
             code, said = attempt("volume", "export", f"/{mode}", series, "--keep", 1, "--freeze", "1us", "--after", "touch ended")
             self.assertTrue(code and "--freeze" in said and sorted(series.glob("*/*")) == kept, said)
             allot("task", "exec", mode, "--", "test", "-e", "ended")
+            hooks = ["--before", "touch begun; sleep 100", "--after", "rm begun"]
+            with subprocess.Popen([ALLOT, "volume", "export", f"/{mode}", series, *hooks]) as export:
+                host.wait_until("--before", lambda it=mode: attempt("task", "exec", it, "--", "test", "-e", "begun")[0] == 0)
+                export.send_signal(signal.SIGINT)
+            self.assertEqual((export.returncode, attempt("task", "exec", mode, "--", "test", "-e", "begun")[0]), (1, 1))
             host.wait_until("rows after a failure", lambda n=acknowledged(), read=acknowledged: read() > n)
             allot("app", "rm", mode, "--wait")
 
