@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use allotment_operator::apps::AppsRequest;
-use allotment_operator::secret;
+use allotment_operator::{access, secret};
 use allotment_proto::internal::allot::FindDataRequest;
+use allotment_security::rights::Scope;
+use allotment_security::{Grant, Object, Right};
 use allotment_services::compose::{self, GroupStorage, Imported};
 use allotment_services::core::id::resolve;
 use allotment_services::internal::import_for_cluster;
@@ -22,6 +24,19 @@ use crate::inventory::ask_agents;
 use crate::output::{self, OutputFormat};
 
 const FIND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The group below the caller's team, if they may not run apps in this one or below it.
+async fn group_of_team(ctx: &CliContext, group: &str) -> Option<String> {
+    let caller = access::caller_of(&access::who_am_i(ctx).await.ok()?);
+    let own = caller.grants().iter().find_map(|grant| match grant {
+        Grant::Do(Right::Run, Scope::App(path)) => Some(path.trim_matches('/')),
+        _ => None,
+    });
+    let is_below = |it: &Grant| matches!(it, Grant::Do(_, Scope::App(path)) if path.starts_with(&format!("{group}/")));
+    let is_denied =
+        !caller.can(Right::Run, Object::App(group)) && !caller.grants().iter().any(is_below);
+    is_denied.then_some(format!("{}{group}", own?))
+}
 
 /// Converts a file and prints the notes. With a cluster, its group's data decides the volumes.
 pub(super) async fn read(
@@ -42,6 +57,14 @@ pub(super) async fn read(
     let mut imported =
         compose::import(&bytes, &around).map_err(|reason| rejected(file, &reason))?;
     let group = imported.group["id"].as_str().unwrap_or_default();
+    if let Some((ctx, ..)) = cluster.filter(|_| name.is_none())
+        && let Some(own) = group_of_team(ctx, group).await
+    {
+        let message = format!(
+            "you may not run apps in {group}; to import {file} for your team, pass `--name {own}`"
+        );
+        return Err(CliError::Denied(message).into());
+    }
     // A framework of release 0.2.0 does not have this route.
     if let Some((ctx, api, change)) = cluster
         && let Some(mut present) = api
