@@ -209,6 +209,14 @@ job_runs_again() {
     finishes_the_long_job interrupted
 }
 
+backs_up_a_volume() {
+    echo kept > /root/row
+    tar -c -C /root row | allot volume import 0/rows - --to one
+    systemd-analyze verify --man=no allot-volume-backup.timer
+    systemctl start allot-volume-backup.service
+    prints kept tar -xOf /var/backups/allot-volumes/0_rows@one/*.tar --wildcards '*row'
+}
+
 nothing_runs() { prints '' pgrep_or_none '^allot' && prints '' pgrep_or_none --uid user1; }
 
 # `removes`: tasks, processes, cgroups and units go, and the data stays.
@@ -237,7 +245,8 @@ removes_with_stopped_agent() {
 purges() {
     apt-get --yes purge allot
     test ! -e /etc/allot
-    test ! -e /var/lib/allot
+    prints kept find /var/lib/allot -name row -exec cat {} +
+    test ! -e /var/lib/allot/master
     prints '' sed -n '\,/var/lib/allot,p' /proc/mounts
 }
 
@@ -273,10 +282,11 @@ case $1 in
         check 'allot ps lists it, and allot logs has its output of both boots' shows_the_app
         check 'the interrupted job runs again' job_runs_again
         check 'the user is still logged in' runs_a_command
+        check "the timer's service exports a volume" backs_up_a_volume
         check 'apt remove stops everything and keeps the data' removes
         check 'the app returns when the package is installed again' installs_again
         check 'apt remove also kills the tasks of a stopped agent' removes_with_stopped_agent
-        check 'apt purge deletes the data' purges
+        check 'apt purge deletes all data but the volumes' purges
         ;;
 esac
 finish

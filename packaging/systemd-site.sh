@@ -164,6 +164,39 @@ runs_an_image() {
     has image.out $'in the image\n5001'
 }
 
+# `import_with_nfs DIRECTORY [FLAG...]`: each start of the service adds a line to two volumes.
+import_with_nfs() {
+    on one allot app import - --name shop "${@:2}" << END
+services:
+  db:
+    image: 127.0.0.1:5000/busybox
+    command: [sh, -c, 'echo x | tee -a /data/starts >> /logs/starts; trap exit TERM; sleep 9999 & wait']
+    restart: always
+    volumes: ['data:/data', 'logs:/logs:nocopy']
+volumes:
+  data: {driver_opts: {type: nfs, o: 'addr=one,nfsvers=4,rw', device: ':$1'}}
+  logs: {driver_opts: {type: nfs4, o: 'addr=one,soft', device: ':/srv/data/logs'}}
+END
+}
+
+mounts_nfs_volumes() {
+    rejected 'nfs-volumes one:/srv/volumes/db' import_with_nfs /srv/volumes/db
+    on two systemd-run --unit registry busybox httpd -f -p 127.0.0.1:5000 -h /usr/local/share/registry
+    on two sh -c 'echo ALLOT_AGENT_FLAGS=--nfs-volumes=one:/srv/volumes,one:/srv/data/logs >> /etc/allot/env && systemctl restart allot-agent'
+    eventually import_with_nfs /srv/volumes/db --dry-run
+    import_with_nfs /srv/volumes/db --wait
+    eventually prints $'x\nx' on one cat /srv/volumes/db/{from-image,starts} /srv/data/logs/starts
+    on two systemctl restart allot-agent
+    on one allot app restart /shop/db --wait
+    eventually prints $'x\nx' on one cat /srv/volumes/db/starts
+    rejected 'one:/srv/volumes/db' import_with_nfs /srv/volumes/missing
+    import_with_nfs /srv/volumes/missing --force
+    eventually on one sh -c 'allot why /shop/db | grep "check that the server exports this path"'
+    on one allot app rm /shop/db --force --wait
+    eventually prints '' on two ls /run/allot-nfs
+    prints $'x\nx' on one cat /srv/volumes/db/starts
+}
+
 explains_user_namespaces() {
     on two sh -c 'echo ALLOT_AGENT_FLAGS=--allow-user-namespaces >> /etc/allot/env && systemctl restart allot-agent'
     eventually on two sh -c 'journalctl --unit allot-agent | grep "WARN.*kernel.unprivileged_userns_clone"'
@@ -245,6 +278,7 @@ check 'two ranks connect through rdma_cm, and read and write remote memory' \
     exchanges 'ping data: rdma-ping-9' 'rping -s -C 10 -v' 'rping -c -C 10 -vV -a'
 check 'an AppArmor profile confines a program in a job' profile_applies
 check 'a job runs in an image on NFS' runs_an_image
+check 'a Compose service mounts the NFS volumes that an agent allows' mounts_nfs_volumes
 check 'allot doctor passes both nodes, and skips their GPUs' doctor_passes
 check '--allow-user-namespaces names the kernel setting that defeats it' explains_user_namespaces
 check 'no job is held or lost when the agent reboots, and accounts and mounts come late' reboots two

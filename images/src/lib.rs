@@ -14,7 +14,7 @@
 //! - [`tags`]: resolves a tag to its current digest.
 //! - [`process`]: an image's process configuration.
 //! - [`run_options`]: the options of `docker run`. [`capabilities`]: their names.
-//!   [`host_access`]: those that an agent allows.
+//!   [`host_access`]: those that an agent allows. `nfs`: the options of an NFS volume.
 //! - [`remove`]: deletes directories regardless of their permissions.
 //!
 //! HTTP goes through a function that the agent provides ([`web::DownloadClient`]), so all of its
@@ -35,6 +35,7 @@ pub mod local_image;
 pub mod login;
 mod mount_points;
 pub mod name;
+mod nfs;
 pub mod process;
 pub mod pull;
 pub mod registry;
@@ -74,6 +75,7 @@ pub mod internal {
     /// agent fails it instead of creating the directory.
     pub const EXISTING_PATHS_VARIABLE: &str = "ALLOT_EXISTING_PATHS";
 
+    pub use crate::nfs::{NFS_ATTRIBUTE, NfsOptionsError, NfsVolume, split_export};
     use crate::{ImageReference, PullError, TagResolver};
 
     /// The JSON of the configuration of an image for this machine's platform.

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_client::guard::Guard;
-use allotment_containerizer::internal::{DestroyedVolume, VolumeSnapshot};
+use allotment_containerizer::internal::{DestroyedVolume, VolumeSnapshot, allow_nfs_exports};
 use allotment_containerizer::supervisor::handle::{Containerizer, ContainerizerSettings};
 use allotment_containerizer::supervisor::provision::Provisioner;
 use allotment_containerizer::{Fetcher, OutcomeCounters, clock};
+use allotment_images::internal::NFS_ATTRIBUTE;
 use allotment_proto::allot::HostReport;
 use allotment_security::Incoming;
 use allotment_types::{ResourceName, Timestamp};
@@ -295,6 +296,13 @@ impl AgentStartup {
                 .unwrap_or_else(|join_error| Err(io::Error::other(join_error)));
             opened.map_err(unusable(work_dir))?
         };
+        let mut attributes = config.attributes.to_wire().into_iter();
+        if let Some(exports) = attributes
+            .find(|it| it.name == NFS_ATTRIBUTE)
+            .and_then(|it| it.text)
+        {
+            allow_nfs_exports(&provisioner, exports.value);
+        }
         if self.options.allows_user_namespaces {
             warn_if_user_namespaces_are_restricted();
         }

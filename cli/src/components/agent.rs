@@ -9,6 +9,7 @@ use allotment_agent::{
     AgentConfig, Attributes, FetcherSettings, Isolation, IsolatorSettings, LinuxCapabilities,
     ProvisionSettings, RelayMode, RunningAgent, Subnet,
 };
+use allotment_images::internal::{NFS_ATTRIBUTE, split_export};
 use allotment_types::FaultDomain;
 
 use super::ephemeral::EphemeralFlags;
@@ -163,6 +164,9 @@ struct IsolatorFlags {
     /// Allow tasks to mount host paths under these directories [default: none]
     #[arg(long, value_name = "DIR,...", value_delimiter = ',')]
     host_path_volumes: Vec<String>,
+    /// Allow tasks to mount these NFS exports, and the directories below them [default: none]
+    #[arg(long, value_name = "SERVER:/PATH,...", value_delimiter = ',', value_parser = nfs_export)]
+    nfs_volumes: Vec<String>,
     /// Limit the capabilities that tasks can gain, such as default,NET_RAW [default: Docker's
     /// default set without NET_RAW and MKNOD]
     #[arg(long, value_name = "NAME,...")]
@@ -333,6 +337,12 @@ fn size(text: &str) -> Result<u64, String> {
         .ok_or_else(|| "use a number of bytes, or a size such as 512MB or 20GB".to_owned())
 }
 
+fn nfs_export(text: &str) -> Result<String, String> {
+    let export = split_export(text.trim()).filter(|(server, _)| !server.is_empty());
+    let export = export.map(|_| text.trim().to_owned());
+    export.ok_or_else(|| "write SERVER:/PATH, such as 10.0.0.5:/exports".to_owned())
+}
+
 /// The path of an executable file.
 fn program(text: &str) -> Result<PathBuf, String> {
     let path = std::path::absolute(text).map_err(|error| error.to_string())?;
@@ -376,9 +386,12 @@ fn report_isolators(agent: &RunningAgent) {
 /// Runs the agent.
 pub(crate) async fn run(ctx: &CliContext, args: AgentArgs) -> anyhow::Result<ExitCode> {
     let lifecycle = args.ephemeral.lifecycle();
-    let attributes = args
+    let mut attributes = args
         .ephemeral
         .with_pool(args.attributes.unwrap_or_default())?;
+    if !args.isolators.nfs_volumes.is_empty() {
+        attributes.push_text(NFS_ATTRIBUTE, &args.isolators.nfs_volumes.join(","));
+    }
     // Dropped last, also after an error.
     let temporary = (args.ephemeral).claim(args.work_dir.as_deref(), &args.common)?;
     let work_dir = temporary

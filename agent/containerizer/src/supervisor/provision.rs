@@ -108,6 +108,11 @@ pub(crate) struct ProvisionedResources {
     pub(super) volumes: OpenedSharedVolumes,
 }
 
+/// Lets containers mount these exports, which are separated by commas. Only the first call counts.
+pub fn allow_nfs_exports(provisioner: &Provisioner, exports: String) {
+    provisioner.0.plugins.nfs_exports.get_or_init(|| exports);
+}
+
 impl Provisioner {
     /// Opens the state that an earlier run left, and keeps that of the `live` containers. Blocks.
     ///
@@ -138,6 +143,7 @@ impl Provisioner {
         let plugins = VolumePlugins {
             paths: settings.volume_plugins.clone(),
             records: work_dir.join("external"),
+            nfs_exports: std::sync::OnceLock::new(),
         };
         Ok(Self(Arc::new(ProvisionerState {
             images: ImagePuller::new(web, settings.registries(), store, limits)

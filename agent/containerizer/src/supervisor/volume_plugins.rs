@@ -1,4 +1,5 @@
-//! Calls Docker's volume plugins over their sockets to mount and unmount external volumes.
+//! Mounts and unmounts external volumes: through the sockets of Docker's volume plugins, or itself for
+//! NFS.
 //!
 //! Each mount is recorded before it is requested, so that the next agent can unmount the volumes of
 //! containers that exited in the meantime. Volumes are never removed.
@@ -7,14 +8,18 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
+use allotment_images::internal::NfsVolume;
 use allotment_security::http::{Body, ask};
 use anyhow::Context as _;
 use http_body_util::{BodyExt, Limited};
 use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
 
 use super::error::VolumeProvisionError;
+use super::nfs_mounts::{mount_export, mount_point, unmount_export};
 use super::plugin_discovery::VolumePlugin;
 use super::volume_owner::is_unused;
 use crate::fetcher::FetchUser;
@@ -28,11 +33,16 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// A response holds only a path or an error message.
 const RESPONSE_LEN_MAX: usize = 64 * 1024;
 
+/// The driver in the record of an NFS mount, whose name is its mount point. No plugin has this name.
+const NFS_DRIVER: &str = "/nfs";
+
 #[derive(Debug)]
 pub(super) struct VolumePlugins {
     pub(super) paths: VolumePluginPaths,
     /// Holds a file for each container with volumes.
     pub(super) records: PathBuf,
+    /// The exports that tasks may mount, separated by commas.
+    pub(super) nfs_exports: OnceLock<String>,
 }
 
 impl VolumePlugins {
@@ -45,6 +55,11 @@ impl VolumePlugins {
     ) -> Result<(), VolumeProvisionError> {
         let container = launch.container.as_str();
         let mut recorded = Vec::new();
+        let mut record = |driver: &str, name: &str| {
+            recorded.push((driver.to_owned(), name.to_owned()));
+            super::permissions::make_private(&self.records)?;
+            fs::write(self.records.join(container), serde_json::to_vec(&recorded)?)
+        };
         let volumes = &mut launch.confinement.volumes;
         let n_described = volumes.len();
         volumes.extend(external::from_environment(&launch.environment)?);
@@ -54,16 +69,28 @@ impl VolumePlugins {
                 continue;
             };
             let (driver, name) = (&external.driver, &external.name);
+            let (nfs, mut may_fill) = (NfsVolume::parse(driver, &external.options), true);
             let mounted = async {
+                if let Some(nfs) = nfs.transpose()? {
+                    may_fill = !nfs.no_copy && !nfs.is_read_only;
+                    let target = mount_point(container, index);
+                    let host_path = target.to_string_lossy().into_owned();
+                    record(NFS_DRIVER, &host_path)?;
+                    let allowed = self.nfs_exports.get().cloned().unwrap_or_default();
+                    let server = nfs.server.clone();
+                    let mounting = spawn_blocking(move || mount_export(&nfs, &allowed, &target));
+                    let mounted = tokio::time::timeout(RESPONSE_TIMEOUT, mounting).await;
+                    mounted
+                        .with_context(|| format!("the server {server} did not respond"))???;
+                    return Ok(host_path);
+                }
                 let plugin = VolumePlugin::find(&self.paths, driver)?;
                 let by_name = json!({ "Name": name });
                 if call(&plugin, "Get", &by_name).await.is_err() {
                     let create = json!({ "Name": name, "Opts": external.options });
                     call(&plugin, "Create", &create).await?;
                 }
-                recorded.push((driver.clone(), name.clone()));
-                super::permissions::make_private(&self.records)?;
-                fs::write(self.records.join(container), serde_json::to_vec(&recorded)?)?;
+                record(driver, name)?;
                 let mount = json!({ "Name": name, "ID": container });
                 let response = call(&plugin, "Mount", &mount).await?;
                 plugin.host_path(response["Mountpoint"].as_str().unwrap_or_default())
@@ -76,13 +103,13 @@ impl VolumePlugins {
                         driver: driver.clone(),
                         error,
                     })?;
-            if let Some((uid, gid, _)) = host_user.filter(|_| !volume.read_only)
+            if let Some((uid, gid, _)) = host_user.filter(|_| may_fill && !volume.read_only)
                 && is_unused(Path::new(&host_path))
                 && let Err(error) = chown(&host_path, Some(*uid), Some(*gid))
             {
                 tracing::warn!(driver, name, %error, "cannot change the owner of a new external volume to its task's user");
             }
-            volume.populate |= is_docker && index >= n_described;
+            volume.populate |= may_fill && is_docker && index >= n_described;
             volume.source = Some(MountSource::Persistent(host_path));
         }
         Ok(())
@@ -99,6 +126,11 @@ impl VolumePlugins {
         for (driver, name) in volumes {
             let unmount = json!({ "Name": name, "ID": container });
             let unmounted = async {
+                if driver == NFS_DRIVER {
+                    let target = PathBuf::from(&name);
+                    spawn_blocking(move || unmount_export(&target)).await??;
+                    return Ok(Value::Null);
+                }
                 call(
                     &VolumePlugin::find(&self.paths, &driver)?,
                     "Unmount",

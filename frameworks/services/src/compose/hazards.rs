@@ -19,8 +19,7 @@ pub(super) fn check(service: &ComposeService, project: &Project<'_>) -> Result<(
         .volumes
         .iter()
         .any(|it| it["persistent"].is_object());
-    if !has_persistent && (service.written_sources().next().is_none() || service.asks_for_overlap())
-    {
+    if !has_persistent && (!service.writes_data() || service.asks_for_overlap()) {
         return Ok(());
     }
     let is_refused = |path: &&str| {

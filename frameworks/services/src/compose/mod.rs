@@ -10,7 +10,7 @@
 //! - `command`, `deploy`, `options`, `names`, `network`, `mounts`, `resources`, `health`: the parts of a
 //!   service.
 //! - `volumes`: named and anonymous volumes. `binds`: relative bind mounts that no agent allows.
-//!   `hosts`: the agents that have the data.
+//!   `devices`: a volume's `driver_opts`. `hosts`: the agents that have the data.
 //! - `defaults`: what a missing key means. `hazards`: replacements that could not start.
 //! - `templates`: Swarm's templates.
 //!
@@ -20,6 +20,7 @@ mod binds;
 mod command;
 mod defaults;
 mod deploy;
+mod devices;
 mod dotenv;
 pub(crate) mod error;
 mod fields;

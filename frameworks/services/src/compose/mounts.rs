@@ -5,6 +5,7 @@ use std::path::{Component, PathBuf};
 
 use serde_json::{Value, json};
 
+use super::devices::{self, VolumeDevice};
 use super::error::{ComposeError, ComposeSourceError};
 use super::fields::ComposeMapping;
 use super::service::ComposeService;
@@ -28,8 +29,7 @@ pub(super) struct ComposeVolume {
     /// Its name on an agent.
     pub(super) name: String,
     pub(super) is_external: bool,
-    /// The host path that its `driver_opts` bind.
-    device: Option<String>,
+    device: Option<VolumeDevice>,
 }
 
 /// A secret or a config.
@@ -79,40 +79,6 @@ fn identity(
     Ok((is_external, name))
 }
 
-/// The host path that a volume's `driver_opts` bind. Earlier releases ignored them, so it may have
-/// data of its own, which it then keeps.
-fn device(mut options: ComposeMapping<'_>, has_data: bool) -> Result<Option<String>, ComposeError> {
-    let (kind, flags, device) = (
-        options.text("type")?,
-        options.text("o")?,
-        options.text("device")?,
-    );
-    let is_bind = flags
-        .iter()
-        .flat_map(|it| it.split(','))
-        .any(|it| matches!(it, "bind" | "rbind"));
-    let message = match (kind, device) {
-        (None, None) if flags.is_none() => return Ok(None),
-        (_, Some(_)) if has_data => {
-            "is ignored, because the volume already has data of its own; to use the device, give the volume another key"
-        }
-        (_, Some(path)) if is_bind && path.starts_with('/') => {
-            options.note(
-                "",
-                "makes it a bind mount, which is not filled from the image",
-            );
-            return Ok(Some(path));
-        }
-        (Some(kind), Some(_)) if kind != "tmpfs" => {
-            let expected = "a bind mount instead: mount it on the agents, and allow that path with `allot agent --host-path-volumes PATH --attributes allot.shared_paths:PATH`";
-            return Err(options.invalid("type", &kind.into(), expected));
-        }
-        _ => "is ignored; the volume is a directory on the agent's disk",
-    };
-    options.note("", message);
-    Ok(None)
-}
-
 impl ComposeStorage {
     pub(super) fn is_external(&self, source: &LocalSource) -> bool {
         let mut all = self.volumes.values();
@@ -136,7 +102,7 @@ impl ComposeStorage {
                     .apps
                     .values()
                     .any(|it| it.persistent.contains(&label(&key)));
-            let device = device(mapping.inner("driver_opts")?, has_data)?;
+            let device = devices::read(mapping.inner("driver_opts")?, (&name, has_data), present)?;
             volumes.insert(
                 key,
                 ComposeVolume {
@@ -302,11 +268,22 @@ fn mount(
     let volume = source
         .as_ref()
         .and_then(|it| project.storage.volumes.get(it));
-    if let Some(device) = volume
-        .and_then(|it| it.device.clone())
-        .filter(|_| kind == "volume")
-    {
-        (kind, source) = ("bind".to_owned(), Some(device));
+    let volume = volume.filter(|_| kind == "volume");
+    match volume.and_then(|it| Some((&it.name, it.device.as_ref()?))) {
+        Some((_, VolumeDevice::Bind(path))) => {
+            (kind, source) = ("bind".to_owned(), Some(path.clone()))
+        }
+        Some((name, VolumeDevice::Nfs(options))) => {
+            let mount = VolumeMount {
+                volume: None,
+                target,
+                is_read_only,
+                no_copy,
+            };
+            service.mount_nfs(name, options, &mount);
+            return Ok(());
+        }
+        None => {}
     }
     match (kind.as_str(), source) {
         ("bind", Some(source)) => {

@@ -104,8 +104,7 @@ impl ComposeService {
         if !self.secrets.is_empty() && self.label(STEP).or_else(|| self.label(SCHEDULE)).is_none() {
             self.default_label(ON_SECRET_CHANGE, "restart");
         }
-        if self.written_sources().next().is_some() && !self.is_global() && !self.asks_for_overlap()
-        {
+        if self.writes_data() && !self.is_global() && !self.asks_for_overlap() {
             self.default_label(DATA, data::EXCLUSIVE);
         }
         let aliases = Vec::from_iter(self.aliases);

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use allotment_framework_sdk::security::Caller;
 use allotment_images::host_access::{self, HostAccess};
+use allotment_images::internal::NFS_ATTRIBUTE;
 use allotment_images::run_options::VolumeSource;
 use allotment_types::Role;
 use serde::{Deserialize, Serialize};
@@ -29,6 +30,8 @@ pub struct GroupStorage {
     pub(crate) used: BTreeSet<LocalSource>,
     /// The host paths that some agent allows. `None` without agents, or if one does not say.
     pub(crate) allowed_paths: Option<BTreeSet<PathBuf>>,
+    /// The NFS exports that some agent allows, with commas. `None` without agents.
+    pub(crate) nfs_exports: Option<String>,
     /// New apps get a role, for which persistent volumes can be reserved.
     pub(crate) has_role: bool,
     /// Where the apps, also deleted ones, have had data.
@@ -123,6 +126,8 @@ pub(crate) struct AppStorage {
     /// Those that cannot, because two instances have them on one agent.
     pub(crate) duplicated: BTreeSet<String>,
     pub(crate) written: BTreeSet<LocalSource>,
+    /// The export of each of its NFS volumes.
+    pub(crate) nfs: BTreeMap<String, String>,
     /// Its own names for its secrets and configs.
     pub(crate) secrets: BTreeSet<String>,
     /// The paths in the container of its anonymous volumes.
@@ -219,6 +224,14 @@ impl ServicesCore {
         storage.allowed_paths = allowed
             .filter(|it| !it.is_empty())
             .map(|it| it.into_iter().flatten().collect());
+        let exports = agents.values().map(|it| {
+            ConstraintFields::of(it)
+                .get(NFS_ATTRIBUTE)
+                .unwrap_or_default()
+                .to_owned()
+        });
+        let exports = Vec::from_iter(BTreeSet::from_iter(exports));
+        storage.nfs_exports = (!exports.is_empty()).then(|| exports.join(","));
         let mut enclosing = group.ancestors().filter_map(|id| self.groups.get(&id));
         storage.has_role =
             self.settings.role != Role::star() || enclosing.any(|it| it.enforce_role);
@@ -260,6 +273,9 @@ impl ServicesCore {
             has_tasks: self.instances_of(&app.id).next().is_some(),
             persistent: kept.into_iter().chain(defined).map(str::to_owned).collect(),
             written: app.written_sources(),
+            nfs: (app.container.iter().flat_map(|it| it.nfs_volumes()))
+                .map(|(name, volume)| (name.to_owned(), volume.to_string()))
+                .collect(),
             secrets: app.secrets.keys().cloned().collect(),
             anonymous: mounts
                 .filter(|it| it.source == VolumeSource::Anonymous)

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use allotment_images::internal::{NfsOptionsError, NfsVolume};
 use serde::{Deserialize, Serialize};
 
 use crate::core::constraint::AppConstraint;
@@ -57,6 +58,20 @@ pub struct IpcInfo {
     /// MiB of a private `/dev/shm`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shm_size: Option<u32>,
+}
+
+impl AppExternalVolume {
+    /// `None` if it is a plugin's.
+    pub(in crate::core) fn nfs(&self) -> Option<Result<NfsVolume, NfsOptionsError>> {
+        let driver = self.options.get("dvdi/driver")?;
+        let options = (self.options.iter()).filter_map(|(key, value)| {
+            Some((key.strip_prefix("dvdi/")?.to_owned(), value.clone()))
+        });
+        NfsVolume::parse(
+            driver,
+            &options.filter(|(key, _)| key != "driver").collect(),
+        )
+    }
 }
 
 /// Storage that a Docker volume plugin can attach to any agent.
@@ -279,6 +294,14 @@ impl AppContainer {
             port_mappings: None,
             linux_info: None,
         }
+    }
+
+    /// Its NFS volumes, each with its name.
+    pub(in crate::core) fn nfs_volumes(&self) -> impl Iterator<Item = (&str, NfsVolume)> {
+        self.volumes.iter().filter_map(|volume| match volume {
+            AppVolume::External { external, .. } => Some((&*external.name, external.nfs()?.ok()?)),
+            _ => None,
+        })
     }
 
     /// The names of the external volumes that only one instance may mount at a time.

@@ -1,6 +1,7 @@
 //! What an app needs of a host, and whether an agent's attribute allows it.
 
 use allotment_images::host_access::{self, HostAccess, HostAccessRefusal};
+use allotment_images::internal::{NFS_ATTRIBUTE, NfsVolume};
 use allotment_images::run_options::RunOptions;
 
 use crate::core::app::AppDefinition;
@@ -42,7 +43,20 @@ impl AppDefinition {
         (options.is_some() || !paths.is_empty()).then(|| (paths, options.unwrap_or_default()))
     }
 
-    fn refusals_of(&self, agent: &ConstraintFields) -> Vec<HostAccessRefusal> {
+    fn nfs_volumes(&self) -> impl Iterator<Item = NfsVolume> {
+        (self.container.iter()).flat_map(|it| it.nfs_volumes().map(|(_, volume)| volume))
+    }
+
+    /// Each message follows "allows".
+    fn refusals_of(&self, agent: &ConstraintFields) -> Vec<String> {
+        let is_refused =
+            |it: &NfsVolume| !it.is_allowed_by(agent.get(NFS_ATTRIBUTE).unwrap_or_default());
+        let of_nfs = self.nfs_volumes().filter(is_refused).map(|it| it.refusal());
+        let of_host = self.access_refusals_of(agent).into_iter();
+        of_host.map(|it| it.to_string()).chain(of_nfs).collect()
+    }
+
+    fn access_refusals_of(&self, agent: &ConstraintFields) -> Vec<HostAccessRefusal> {
         let access = agent.get(host_access::ATTRIBUTE);
         let Some((access, (paths, options))) =
             access.and_then(|it| Some((it, self.host_requests()?)))
@@ -59,10 +73,7 @@ impl AppDefinition {
     }
 
     /// Why this agent is not chosen. A global app must not skip one silently, so its task fails there.
-    pub(in crate::core) fn host_refusals(
-        &self,
-        agent: &ConstraintFields,
-    ) -> Vec<HostAccessRefusal> {
+    pub(in crate::core) fn host_refusals(&self, agent: &ConstraintFields) -> Vec<String> {
         let mut refusals = self.refusals_of(agent);
         refusals.retain(|_| !self.is_global());
         refusals
@@ -95,7 +106,10 @@ impl AppDefinition {
 impl ServicesCore {
     /// The message for an app that every agent would refuse.
     pub(in crate::core) fn host_refusal(&self, app: &AppDefinition) -> Option<String> {
-        app.host_requests().filter(|_| app.instances > 0)?;
+        if app.instances == 0 || app.host_requests().is_none() && app.nfs_volumes().next().is_none()
+        {
+            return None;
+        }
         let agents = self.scheduler.plan().agents.values();
         app.refusal_by_all(Vec::from_iter(agents.map(|it| ConstraintFields::of(it))).iter())
     }

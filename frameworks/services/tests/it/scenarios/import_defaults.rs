@@ -8,7 +8,7 @@ use allotment_services::compose::Imported;
 use serde_json::{Value, json};
 
 use super::data::{apps_of, cluster, convert, deploy, put, storage, tasks_of};
-use crate::common::ServicesScenario;
+use crate::common::{AGENT, ServicesScenario};
 
 const DB: &str = "services: {db: {image: x}}";
 
@@ -164,7 +164,7 @@ fn the_options_of_a_driver_never_hide_data_or_give_an_empty_directory() {
     };
     let (bind, nfs) = (
         file("{type: none, o: bind, device: /srv/db}"),
-        file("{type: nfs, device: ':/db'}"),
+        file("{type: nfs, o: 'addr=files,soft', device: ':/db'}"),
     );
     let mut w = cluster(&[]);
     let first_volume = |w: &ServicesScenario, file| {
@@ -175,12 +175,36 @@ fn the_options_of_a_driver_never_hide_data_or_give_an_empty_directory() {
     assert!(
         first_volume(&w, &nfs)
             .unwrap_err()
-            .contains("use a bind mount instead")
+            .contains("--nfs-volumes files:/db")
     );
     deploy(&mut w, &file("{}"));
     w.settle();
     for file in [&bind, &nfs] {
         let imported = import(&w, file, &with_volume(), false).unwrap();
         assert!(imported.group.to_string().contains("shop_d:/data"));
+    }
+}
+
+#[test]
+fn an_nfs_volume_goes_to_an_agent_that_allows_it_and_has_one_writer() {
+    let file = |volume| {
+        format!("services: {{db: {{image: x, volumes: ['d:/data']}}}}\nvolumes: {{d: {volume}}}")
+    };
+    let nfs = |options, path| file(format!("{{driver_opts: {{type: nfs, o: '{options}', device: ':{path}'}}}}"));
+    let mut w = cluster(&[]);
+    w.add_agent("a5", AGENT, &["allot.nfs_volumes:files:/srv"]);
+    let imported = import(&w, &nfs("addr=files,soft", "/srv/db"), &with_volume(), false);
+    let app = &imported.as_ref().unwrap().group["apps"][0];
+    assert_eq!(app["labels"]["ALLOT_DATA"], "exclusive");
+    assert_eq!(app["container"]["volumes"].as_array().unwrap().len(), 1);
+    run(&mut w, imported);
+    assert_eq!(Vec::from_iter(super::data::hosts_of(&w, "db").into_keys()), ["a5"]);
+    for (file, cause) in [
+        (nfs("addr=files", "/srv/other"), "files:/srv/db, which has the volume's data"),
+        (file("{}".to_owned()), "files:/srv/db, which has the volume's data"),
+        (nfs("addr=files,mountaddr=other", "/srv/db"), "mountaddr=other"),
+    ] {
+        let error = import(&w, &file, &with_volume(), false).unwrap_err();
+        assert!(error.contains(cause), "{error}");
     }
 }

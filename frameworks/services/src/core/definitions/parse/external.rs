@@ -128,6 +128,9 @@ pub(super) fn check(container: &AppContainer, p: &mut ValidationProblems) {
                 format!("must set {DRIVER:?} to a plugin name, such as rexray"),
             );
         }
+        if let Some(Err(error)) = external.nfs() {
+            p.rule_error(format!("{at}/options"), error.to_string());
+        }
         let options = external
             .options
             .iter()
