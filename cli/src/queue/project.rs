@@ -12,7 +12,9 @@ use allotment_batch::internal::client::projects::{upload, upload_over};
 use allotment_projects::choice::{ProjectChoice, ProjectRequest};
 use allotment_projects::command::{NamedPaths, mentioned};
 use allotment_projects::format_size;
-use allotment_projects::internal::{AccessNote, followed_links, lacks_results, origin_of};
+use allotment_projects::internal::{
+    AccessNote, followed_links, lacks_results, mention_notes, origin_of,
+};
 use allotment_projects::omission::OmissionCause;
 use allotment_projects::selection::{ProjectError, Selection};
 use allotment_projects::snapshot::Snapshot;
@@ -129,12 +131,11 @@ pub(crate) fn homes() -> Vec<PathBuf> {
 pub(crate) fn choose(request: &ProjectRequest) -> anyhow::Result<(ProjectChoice, bool)> {
     let choice = request.choose().map_err(usage)?;
     let access = choice.selection.as_ref().and_then(AccessNote::of);
-    let notes = [
-        choice.note.as_ref().map(ToString::to_string),
-        access.map(|it| it.to_string()),
-    ];
-    notes.iter().flatten().for_each(|it| output::note(it));
-    Ok((choice, notes.iter().any(Option::is_some)))
+    let mut notes = Vec::from_iter(choice.note.as_ref().map(ToString::to_string));
+    notes.extend(access.map(|it| it.to_string()));
+    notes.extend(choice.selection.iter().flat_map(mention_notes).cloned());
+    notes.iter().for_each(|it| output::note(it));
+    Ok((choice, !notes.is_empty()))
 }
 
 /// Tells the user if a command is about to run without the directory that it may need, and

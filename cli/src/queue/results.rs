@@ -57,8 +57,13 @@ pub(crate) fn is_not_found(error: &anyhow::Error) -> bool {
 
 /// Delivers a task's results, and returns the number of files.
 pub(crate) async fn fetch(ctx: &CliContext, run: &PendingRun) -> anyhow::Result<u64> {
-    let root =
-        File::open(&run.root).with_context(|| format!("cannot open {}", run.root.display()))?;
+    let root = File::open(&run.root).with_context(|| {
+        format!(
+            "cannot open {}; if you have moved it, run `allot project fetch {} DIR`",
+            run.root.display(),
+            run.task
+        )
+    })?;
     let mut directory = ResultDirectory::new(&root)?;
     directory.followed.clone_from(&run.followed);
     let number = run.task.as_str().rsplit('.').next().unwrap_or_default();

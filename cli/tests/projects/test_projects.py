@@ -119,6 +119,29 @@ class Commands(Cluster):
         self.assertEqual(printed, "starts at 0\nstarts at 0\nstarts at 8\n.allot-replaced log train.py\n")
         self.assertIn("epoch is deleted", said)
 
+    def test_a_held_job_adds_to_its_standard_output(self):
+        self.write("go.sh", "n=$(ls | grep -c ^run); echo out $n; echo err $n >&2; touch run$n; test $n = 2 || sleep 600")
+        printed, _ = self.sh("""id=$(submit --stdout ../out --stderr ../err -- sh go.sh)
+            for n in 0 1; do soon "allot logs $id | grep 'out $n'"; soon "allot job fetch $id; test -e run$n"
+                allot job hold $id; soon "! allot task list | grep -F $id.0"; allot job release $id; done >&2
+            allot job wait $id >&2; cat ../out ../err | xargs""")
+        self.assertEqual(printed, "out 0 out 1 out 2 err 0 err 1 err 2\n")
+
+    def test_a_script_hears_of_an_ignored_match_and_of_git_but_not_of_its_own_files(self):
+        self.write(".gitignore", "*.csv\n*.tmp\n")
+        self.sh("git init -q; touch b.csv; mkdir src notes ../notes")
+        for script, note in [
+            ("cat *.csv | wc -l", "add `!/*.csv`"),
+            ("echo $(git rev-parse HEAD)", "has no repository"),
+            ("rm -f *.csv; echo digit log; cd src; ls ../notes", None),
+            ("echo 'notes written' '..'", None),
+        ]:
+            self.write("go.sh", script)
+            said = self.sh("allot run -- sh go.sh")[1]
+            self.assertIn(note, said) if note else self.assertNotRegex(said, "mentions|not sent")
+        self.write("Makefile", "b.tmp: a.tmp\n\tsleep 0.1; echo > b.tmp\na.tmp:\n\techo > a.tmp")
+        self.assertNotIn("has changed since", self.sh("make; allot run --project . -- make")[1])
+
     def test_a_removed_job_returns_its_files_unless_they_are_discarded(self):
         self.write("train.py", TRAIN)
         start = """id=$(submit -- python3 train.py); soon "allot logs $id | grep ready" """

@@ -10,9 +10,9 @@ const NOTES_MAX: usize = 10;
 /// command's version is.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ResultNote {
-    #[error("{} stays, because it is not the version that the command got; the command's version is {}", .0.display(), .1.display())]
+    #[error("{} stays, because it is not the version that the command got; the command's version is {}; if several commands write it, give each a file of its own", .0.display(), .1.display())]
     Conflict(PathBuf, PathBuf),
-    #[error("{} stays, because it is not the version that the command got; the command's version is {}; yours was not sent, and `!/{}` in .allotignore sends an ignored file, or `--project .` the directory", .0.display(), .1.display(), .0.display())]
+    #[error("{} stays, because it is not the version that the command got; the command's version is {}; yours was not sent: if it is ignored, add `!/{}` to .allotignore, and if no project was sent, pass `--project .`", .0.display(), .1.display(), .0.display())]
     Unsent(PathBuf, PathBuf),
     #[error("{} stays, because it belongs to another user, and you may not write it or change its mode; the command's version is {}", .0.display(), .1.display())]
     Denied(PathBuf, PathBuf),
@@ -91,7 +91,7 @@ pub(crate) fn enumerate(names: &[String], n_max: usize) -> String {
 fn with_others(n: usize) -> String {
     match n {
         0 => String::new(),
-        n => format!(", like those of {n} more file(s)"),
+        n => format!(", like those of {n} more replaced or deleted file(s)"),
     }
 }
 

@@ -8,6 +8,7 @@ use std::path::{Component, Path, PathBuf};
 use crate::collation::collation_for;
 use crate::command::NamedPaths;
 use crate::files::{self, as_path};
+use crate::omission::OmissionCause;
 use crate::selection::Selection;
 
 /// Programs read these without being told.
@@ -28,6 +29,8 @@ const UPWARD_IDIOMS: [&str; 9] = [
 ];
 /// And with one of these, the home directory.
 const HOME_IDIOMS: [&str; 5] = ["\"HOME\"", "'HOME'", "\"~\"", "'~'", ".home()"];
+/// Programs record their revision with these.
+const GIT_QUERIES: [&str; 5] = ["describe", "diff", "log", "rev-parse", "status"];
 const SCRIPTS_MAX: usize = 100;
 const SCRIPT_LEN_MAX: u64 = 256 << 10;
 const TOTAL_LEN_MAX: u64 = 2 << 20;
@@ -53,6 +56,8 @@ pub(crate) struct Mentions {
     pub(crate) access_program: Option<&'static str>,
     /// The user's, if the command sorts.
     pub(crate) collation: Option<String>,
+    /// What it uses in the project, but does not get.
+    pub(crate) notes: Vec<String>,
 }
 
 fn is_in_path(byte: &u8) -> bool {
@@ -133,7 +138,9 @@ fn names_below<'a>(texts: &'a [Vec<u8>], idioms: &[&str], project: &Path) -> BTr
                     .count();
                 if len > 0
                     && rest[0] != b'.'
-                    && rest.get(len).is_none_or(|it| b"\"'/ \n".contains(it))
+                    && rest.get(len).is_none_or(|it| {
+                        b"\"'/".contains(it) || it.is_ascii_whitespace() && start.len() > 1
+                    })
                 {
                     names.insert(as_path(&rest[..len]));
                 }
@@ -153,6 +160,11 @@ impl Mentions {
         let texts = texts(selection, start.as_os_str().as_bytes(), named);
         Self {
             collation: collation_for(&texts),
+            notes: Vec::from_iter(
+                pattern_note(&texts, selection, start)
+                    .into_iter()
+                    .chain(git_note(&texts, selection)),
+            ),
             relative: relative(&texts, &selection.root, current),
             absolute: absolute(&texts, &selection.root),
             access_program: ACCESS_PROGRAMS.into_iter().find(|name| {
@@ -165,9 +177,64 @@ impl Mentions {
     }
 }
 
+/// The rest of each line after this program, in a script or as the start of a list of arguments.
+fn commands<'a>(text: &'a [u8], program: &'a str) -> impl Iterator<Item = &'a [u8]> {
+    memchr::memmem::find_iter(text, program.as_bytes()).filter_map(move |at| {
+        let rest = text[at + program.len()..].split(|it| *it == b'\n').next()?;
+        let is_word = (at == 0 || !is_in_path(&text[at - 1])) && b" \"'".contains(rest.first()?);
+        is_word.then_some(rest)
+    })
+}
+
+/// Nothing on the agent shows a listing of the directory in which a command starts.
+fn pattern_note(texts: &[Vec<u8>], selection: &Selection, start: &Path) -> Option<String> {
+    let lines = texts.iter().flat_map(|it| it.split(|it| *it == b'\n'));
+    let lines = lines.filter(|it| it.contains(&b'*') && commands(it, "rm").next().is_none());
+    let words = lines.flat_map(|it| it.split(|it| !is_in_path(it) && *it != b'*'));
+    let words = words.filter_map(|it| str::from_utf8(it.strip_prefix(b"./").unwrap_or(it)).ok());
+    let is_pattern =
+        |it: &&str| it.contains('*') && it.contains('.') && it.ends_with(char::is_alphanumeric);
+    let patterns = BTreeSet::from_iter(words.filter(is_pattern))
+        .into_iter()
+        .take(MENTIONED_MAX);
+    patterns.filter_map(|it| glob::Pattern::new(it).ok()).find_map(|pattern| {
+        let (path, _) = selection.omitted.iter().find(|(path, cause)| {
+            **cause == OmissionCause::Ignored
+                && path.parent() == Some(start)
+                && !selection.entries.contains_key(path.as_os_str().as_bytes())
+                && path.file_name().is_some_and(|it| !is_hidden(it.as_ref()) && pattern.matches_path(it.as_ref()))
+        })?;
+        let (path, line) = (path.display(), start.join(pattern.as_str()));
+        Some(format!("the command mentions {pattern}, but {path} is left out; if it reads such files, add `!/{}` to .allotignore", line.display()))
+    })
+}
+
+fn git_note(texts: &[Vec<u8>], selection: &Selection) -> Option<String> {
+    let mut lines = texts.iter().flat_map(|it| commands(it, "git"));
+    let asks = |line: &[u8]| {
+        line.split(|it| !is_in_path(it))
+            .any(|word| GIT_QUERIES.iter().any(|it| it.as_bytes() == word))
+    };
+    (lines.any(asks)
+        && selection
+            .root
+            .ancestors()
+            .any(|it| it.join(".git").exists()))
+    .then(|| {
+        "the command mentions git, but has no repository; pass it the revision as an argument"
+            .to_owned()
+    })
+}
+
 fn relative(texts: &[Vec<u8>], root: &Path, current: &Path) -> Option<PathBuf> {
     let paths = texts.iter().flat_map(|it| paths_after(it, "../"));
+    let changes_directory = texts.iter().any(|it| commands(it, "cd").next().is_some());
     let entries = paths.filter_map(|(rest, _)| {
+        // After `cd src`, `../data` is the project's own.
+        let first = rest.iter().next().filter(|it| *it != "..");
+        if changes_directory && first.is_some_and(|it| current.join(it).exists()) {
+            return None;
+        }
         let n_up = rest.iter().take_while(|it| *it == "..").count();
         rest.iter().nth(n_up).filter(|it| !is_hidden(it.as_ref()))?;
         Some(Path::new("..").join(PathBuf::from_iter(rest.iter().take(n_up + 1))))
@@ -217,6 +284,11 @@ fn absolute(texts: &[Vec<u8>], root: &Path) -> Vec<String> {
         is_outside(&found).then(|| found.into_os_string().into_string().ok())?
     });
     Vec::from_iter(BTreeSet::from_iter(found).into_iter().take(MENTIONED_MAX))
+}
+
+/// What the user must be told about the files that the command of a selection mentions.
+pub fn mention_notes(selection: &Selection) -> &[String] {
+    &selection.notes
 }
 
 /// Whether it is directly in `/tmp`, where an agent's file of that name is not the user's.

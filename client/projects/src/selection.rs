@@ -79,6 +79,8 @@ pub struct Selection {
     pub(crate) access_program: Option<&'static str>,
     /// The user's locale, if its command sorts.
     pub(crate) collation: Option<String>,
+    /// On what its command mentions in the project, but does not get.
+    pub(crate) notes: Vec<String>,
 }
 
 /// The rules of each directory that was listed.
@@ -215,6 +217,7 @@ impl Selection {
             mentioned: Vec::new(),
             access_program: None,
             collation: None,
+            notes: Vec::new(),
         }
     }
 

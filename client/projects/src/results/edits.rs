@@ -30,6 +30,8 @@ pub(super) fn hidden_edit(root: &File, submitted_ns: i64, written_ns: i64) -> Op
     let is_edit = |path: &[u8], stamp: FileStamp| {
         let (parent, name) = files::split(path);
         (submitted_ns..written_ns).contains(&stamp.modified_ns)
+            // A delivery gives an equal file of the user's the time of its result.
+            && stamp.changed_ns < written_ns
             && !streams.iter().flatten().any(|it| it.st_ino == stamp.inode)
             && files::open_directory(root, parent)
                 .is_ok_and(|it| !result_mark::is_at(&it, name, stamp.kind()))

@@ -19,10 +19,15 @@ pub(super) fn is_requested(spec: &JobSpec, exit: RunExit) -> bool {
     exit.signal.is_none() && exit.code.is_some() && exit.code == spec.checkpoint_exit_code
 }
 
+/// Whether a resumed run adds to the standard output and error of the run before. After an eviction
+/// of a job without a project, they start again, as in HTCondor.
+pub(super) fn continues_output(spec: &JobSpec) -> bool {
+    spec.checkpoint_exit_code.is_some() || crate::internal::project::is_in(spec)
+}
+
 /// Rewrites `spec` so that its output transfer stores a checkpoint in `directory`.
 pub(super) fn checkpoint_spec(directory: &str, spec: JobSpec) -> JobSpec {
-    // After an eviction the output starts again, as in HTCondor.
-    let keeps_output = spec.checkpoint_exit_code.is_some();
+    let keeps_output = continues_output(&spec);
     let stored_path = |path: Option<String>, name| {
         path.filter(|_| keeps_output)
             .map(|_| format!("{directory}/{name}"))

@@ -225,7 +225,7 @@ pub(super) fn build(
                     direct.output.then(|| spec.output()),
                     direct.error.then(|| spec.error()),
                 ],
-                appends: is_resumed && spec.checkpoint_exit_code.is_some(),
+                appends: is_resumed && super::checkpoints::continues_output(spec),
             };
             if startup::is_possible(offer, &program) {
                 startup::command(program, &setup, chirp::is_enabled(spec), &mut env)
