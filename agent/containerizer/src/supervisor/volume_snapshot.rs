@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind, Read as _, Seek as _, Write};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Weak;
+use std::sync::{Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use allotment_images::remove::remove_all;
@@ -136,7 +136,11 @@ impl VolumeSnapshot {
         inits: &BTreeSet<i32>,
         limit: Option<Duration>,
     ) -> Result<Duration, SnapshotError> {
-        let (started, limit) = (clock::now(), limit.filter(|_| !inits.is_empty()));
+        // The end of one freeze would continue the tasks of another that has begun meanwhile.
+        static FREEZING: Mutex<()> = Mutex::new(());
+        let limit = limit.filter(|_| !inits.is_empty());
+        let turn = limit.map(|_| FREEZING.lock().unwrap_or_else(PoisonError::into_inner));
+        let started = clock::now();
         self.deadline = limit.map(|limit| started + limit);
         let link_all = || {
             let stop =
@@ -149,6 +153,7 @@ impl VolumeSnapshot {
         };
         let directories = link_all().map_err(|error| self.explain(error, limit))?;
         let frozen_for = limit.map(|_| clock::now().since(started));
+        drop(turn);
         remove_all(&self.directory.join(COPIES))?;
         for (path, attributes) in directories.iter().flatten().rev() {
             attributes.apply(path)?;
@@ -310,23 +315,29 @@ mod tests {
             VolumeSnapshot::begin(work.path(), vec![volume.clone()], Arc::downgrade(&caller))
                 .unwrap()
         };
-        let mut last = 0;
-        for _ in 0..3 {
-            while last_line(volume.join("second")) <= last + 1 {
-                std::thread::sleep(Duration::from_millis(1));
+        let check_snapshots = || {
+            let mut last = 0;
+            for _ in 0..3 {
+                while last_line(volume.join("second")) <= last + 1 {
+                    std::thread::sleep(Duration::from_millis(1));
+                }
+                let mut snapshot = begin();
+                snapshot
+                    .complete(&inits, Some(Duration::from_secs(600)))
+                    .unwrap();
+                let [first, second] =
+                    ["first", "second"].map(|it| last_line(snapshot.tree(0).join(it)));
+                assert!(
+                    second > last && [second, second + 1].contains(&first),
+                    "{first} {second}"
+                );
+                last = first;
             }
-            let mut snapshot = begin();
-            snapshot
-                .complete(&inits, Some(Duration::from_secs(600)))
-                .unwrap();
-            let [first, second] =
-                ["first", "second"].map(|it| last_line(snapshot.tree(0).join(it)));
-            assert!(
-                second > last && [second, second + 1].contains(&first),
-                "{first} {second}"
-            );
-            last = first;
-        }
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(check_snapshots);
+            check_snapshots();
+        });
         let late = begin().complete(&inits, Some(Duration::ZERO));
         assert!(matches!(late, Err(SnapshotError::TooSlow(_))), "{late:?}");
         assert!(VolumeSnapshot::recover(work.path()).is_empty());
