@@ -56,7 +56,7 @@ pub(crate) struct AppArgs {
 /// How a change is made.
 #[derive(Debug, Clone, Copy, clap::Args)]
 struct AppChangeFlags {
-    /// Override a deployment that is already changing the app
+    /// Override a deployment that is already changing the app; for an import, also the checks of its data
     #[arg(long)]
     force: bool,
     /// Show the changes without applying them

@@ -16,7 +16,7 @@ use hyper::Method;
 use tokio::time::timeout;
 
 pub(crate) use self::backups::{
-    host_paths_with_data, needs_backup, problems, warn_of_unreachable_writers,
+    needs_backup, problems, unexported_data, warn_of_unreachable_writers,
 };
 use self::node::AgentVolumeClient;
 use crate::context::CliContext;
@@ -360,9 +360,15 @@ pub(crate) async fn warn_of_data(ctx: &CliContext, agent: &AgentView) {
         return;
     }
     names.truncate(NAMED_MAX);
+    let fix = match agent.state == "registered" {
+        true => "Before you decommission the node, run `allot volume move VOLUME --to NODE`",
+        false => {
+            "If the node is lost, remove it and run `allot volume import VOLUME FILE --to NODE`"
+        }
+    };
     output::note(&format!(
-        "node {} has volumes ({}): {}. Their data stays there, and their owners wait for it. Before you \
-         decommission the node, run `allot volume move VOLUME --to NODE`, or abandon the data with `allot volume rm`",
+        "node {} has volumes ({}): {}. Their data stays there, and their owners wait for it. {fix}, or \
+         abandon the data with `allot volume rm`",
         agent.hostname,
         n_volumes,
         names.join(", ")

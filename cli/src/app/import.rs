@@ -7,7 +7,7 @@ use allotment_operator::apps::AppsRequest;
 use allotment_operator::{access, secret};
 use allotment_proto::internal::allot::FindDataRequest;
 use allotment_security::rights::Scope;
-use allotment_security::{Grant, Object, Right};
+use allotment_security::{Grant, Object, Right, teams};
 use allotment_services::compose::{self, GroupStorage, Imported};
 use allotment_services::core::id::resolve;
 use allotment_services::internal::import_for_cluster;
@@ -28,8 +28,15 @@ const FIND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The group below the caller's team, if they may not run apps in this one or below it.
 async fn group_of_team(ctx: &CliContext, group: &str) -> Option<String> {
     let caller = access::caller_of(&access::who_am_i(ctx).await.ok()?);
+    let is_member = |team: &str| {
+        teams::grants(team)
+            .iter()
+            .all(|it| caller.grants().contains(it))
+    };
     let own = caller.grants().iter().find_map(|grant| match grant {
-        Grant::Do(Right::Run, Scope::App(path)) => Some(path.trim_matches('/')),
+        Grant::Do(Right::Run, Scope::Role(role)) if role != "batch" && is_member(role) => {
+            Some(role)
+        }
         _ => None,
     });
     let is_below = |it: &Grant| matches!(it, Grant::Do(_, Scope::App(path)) if path.starts_with(&format!("{group}/")));

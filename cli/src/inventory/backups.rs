@@ -94,8 +94,9 @@ pub(crate) async fn warn_of_unreachable_writers(ctx: &CliContext, app: &str) {
     }
 }
 
-/// Each host path to which an app with the label `ALLOT_DATA=exclusive` writes, with that app.
-pub(crate) async fn host_paths_with_data(ctx: &CliContext) -> anyhow::Result<Vec<String>> {
+/// Each host path and external volume to which an app with the label `ALLOT_DATA=exclusive` writes,
+/// with that app.
+pub(crate) async fn unexported_data(ctx: &CliContext) -> anyhow::Result<Vec<String>> {
     let url = format!(
         "{}{}",
         ctx.services_url().await?,
@@ -108,13 +109,20 @@ pub(crate) async fn host_paths_with_data(ctx: &CliContext) -> anyhow::Result<Vec
     let (apps, mut found) = (listed["apps"].as_array().into_iter().flatten(), Vec::new());
     for app in apps.filter(|it| it["labels"]["ALLOT_DATA"] == "exclusive") {
         let volumes = app["container"]["volumes"].as_array().into_iter().flatten();
-        let paths = volumes
+        let names = volumes
             .filter(|it| it["mode"] == "RW")
-            .filter_map(|it| it["hostPath"].as_str());
-        let paths = paths.filter(|it| it.starts_with('/') && may_hold_data(it.as_ref()));
-        found.extend(
-            paths.map(|path| format!("{path} of {}", app["id"].as_str().unwrap_or_default())),
-        );
+            .filter_map(|volume| {
+                let path = volume["hostPath"].as_str();
+                match path.filter(|it| it.starts_with('/') && may_hold_data(it.as_ref())) {
+                    Some(path) => Some(format!("the host path {path}")),
+                    None => Some(format!(
+                        "the external volume {}",
+                        volume["external"]["name"].as_str()?
+                    )),
+                }
+            });
+        let id = app["id"].as_str().unwrap_or_default();
+        found.extend(names.map(|name| format!("{name} of {id}")));
     }
     Ok(found)
 }

@@ -227,12 +227,26 @@ async fn to_directory(
         .take(n_failures)
         .for_each(|it| output::print_error(it));
     if selector.is_none() {
-        for path in crate::inventory::host_paths_with_data(ctx)
+        for name in crate::inventory::unexported_data(ctx)
             .await
             .unwrap_or_default()
         {
             output::note(&format!(
-                "the host path {path} is not exported; back it up on its host"
+                "{name} is not exported; back it up where it is stored"
+            ));
+        }
+    }
+    // It would push the history of the live volume out of its series, and look newer.
+    let is_stale = |it: &mut &ListedVolume| {
+        it.is_orphan
+            && (all.volumes.iter())
+                .any(|other| other.id == it.id && !other.claims.is_empty() && other.data.is_some())
+    };
+    if selector.is_none() {
+        for stale in pending.extract_if(.., is_stale) {
+            output::note(&format!(
+                "the copy of {0} on {1} is not exported, because its owner uses another; remove it with `allot volume rm {0} --node {1}`",
+                stale.id, stale.node
             ));
         }
     }

@@ -40,6 +40,10 @@ enum UnsentSource {
     TooMany,
     #[error("it has files and is writable; if they are only read, add `:ro`")]
     Writable,
+    #[error(
+        "it is a writable SQLite database; put it in a volume, or add `:ro` if it is only read"
+    )]
+    Database,
 }
 
 fn read_file(path: &Path) -> Result<(PathBuf, Vec<u8>), UnsentSource> {
@@ -54,7 +58,13 @@ fn inspect(bind: &BindMount) -> Result<Contents, UnsentSource> {
     // A link without a target may lead to a disk that is not mounted.
     match fs::symlink_metadata(&bind.path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Contents::Nothing),
-        _ if !bind.path.is_dir() => return Ok(Contents::Files(vec![read_file(&bind.path)?])),
+        _ if !bind.path.is_dir() => {
+            let file = read_file(&bind.path)?;
+            return match !bind.is_read_only && file.1.starts_with(b"SQLite format 3\0") {
+                true => Err(UnsentSource::Database),
+                false => Ok(Contents::Files(vec![file])),
+            };
+        }
         _ => {}
     }
     let (mut files, mut directories, mut n_entries) = (Vec::new(), vec![bind.path.clone()], 0);
@@ -214,6 +224,12 @@ fn send(
         true => "; a config is not executable, so start a script with its interpreter",
         false => "",
     };
+    let loss = match bind.is_read_only {
+        true => "",
+        false => {
+            "; a write to it fails or is lost at the next start, so keep data in a volume, and add `:ro` otherwise"
+        }
+    };
     let is_directory = bind.path.is_dir();
     if is_directory {
         // This hides the image's files, as the bind mount would.
@@ -236,7 +252,7 @@ fn send(
         service.secrets.insert(source, value);
     }
     format!(
-        "{}{caveat}",
+        "{}{caveat}{loss}",
         if is_directory {
             "read-only configs"
         } else {

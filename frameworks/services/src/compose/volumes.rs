@@ -101,15 +101,15 @@ pub(super) fn attach(
 /// cannot be read now is taken to have those that its app has.
 fn add_those_of_image(service: &mut ComposeService, project: &Project<'_>) {
     let present = project.present.apps.get(&label(&service.name));
-    let declared = match project.present.images.get(service.image()) {
-        _ if service.starts_empty(project) => return,
-        Some(ImageLookup::Found { volumes, .. }) => volumes.clone(),
-        _ => {
-            let mounts = present.into_iter().flat_map(|it| &it.mounts);
-            let kept = mounts.filter(|(path, name)| **name == Some(anonymous_name(path)));
-            kept.map(|(path, _)| path.clone()).collect()
-        }
+    let mounts = present.into_iter().flat_map(|it| &it.mounts);
+    let kept = mounts.filter(|(path, name)| **name == Some(anonymous_name(path)));
+    let kept = Vec::from_iter(kept.map(|(path, _)| path.clone()));
+    let mut declared = match project.present.images.get(service.image()) {
+        Some(ImageLookup::Found { volumes, .. }) => Vec::from_iter(volumes.iter().cloned()),
+        _ => kept.clone(),
     };
+    // An edit of another service may make it a file for Swarm, which must not detach this one's data.
+    declared.retain(|it| !service.starts_empty(project) || kept.contains(it));
     for target in declared {
         let has_target = |it: &Value| {
             let mut parts = it["value"]
@@ -193,6 +193,17 @@ fn attach_named(
         notes.add(format!(
             "volumes.{key} is a separate directory on each agent, which the instances there share; to give \
              all the same data, add the same `node.hostname == NAME` to their deploy.placement.constraints"
+        ));
+    }
+    let user_of = |service: &ComposeService| {
+        let user = service.parameters.iter().find(|it| it["key"] == "user")?;
+        user["value"].as_str().map(str::to_owned)
+    };
+    let is_mapped = present.host_user.as_ref().is_some_and(|it| it != "root");
+    if is_mapped && users.iter().any(|it| user_of(it) != user_of(users[0])) {
+        notes.add(format!(
+            "volumes.{key} is shared by services with different `user` keys, which see different owners of its \
+             files; if one must read the other's private files, give both the same `user`"
         ));
     }
     let holder = holder.map(|(app, _)| (app, format!("{}/{app}", project.group)));
@@ -279,7 +290,7 @@ fn keep_anonymous(
             ),
             value: Box::new(path.as_str().into()),
             expected: format!(
-                "`allot task exec {}/{} -- tar c -C {path} .` to save its files, and then --force to restart the service without them",
+                "`allot task exec {}/{} -- tar c -C {path} .` to save its files, and then --force to restart the service without them, or with those that an earlier import has kept",
                 project.group,
                 label(name)
             ),

@@ -70,6 +70,7 @@ fn a_refused_relative_bind_is_replaced_unless_that_would_hide_data() {
         fs::create_dir_all(project.join(path).parent().unwrap()).unwrap();
         fs::write(project.join(path), "x".repeat(len)).unwrap();
     }
+    fs::write(project.join("app.db"), "SQLite format 3\0").unwrap();
     std::os::unix::fs::symlink("/mnt/absent", project.join("link")).unwrap();
     for (mount, note, secret) in [
         (
@@ -96,6 +97,11 @@ fn a_refused_relative_bind_is_replaced_unless_that_would_hide_data() {
         ),
         ("./acme.json:/acme.json", "not sent", ""),
         ("./big:/big:ro", "not sent", ""),
+        (
+            "./app.db:/app.db",
+            "not sent, because it is a writable SQLite",
+            "",
+        ),
         ("./link:/data", "not sent, because it cannot be read", ""),
     ] {
         let imported = import(&[mount], project, &allowing(&w, &[])).unwrap();

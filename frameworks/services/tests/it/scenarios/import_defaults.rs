@@ -190,21 +190,57 @@ fn an_nfs_volume_goes_to_an_agent_that_allows_it_and_has_one_writer() {
     let file = |volume| {
         format!("services: {{db: {{image: x, volumes: ['d:/data']}}}}\nvolumes: {{d: {volume}}}")
     };
-    let nfs = |options, path| file(format!("{{driver_opts: {{type: nfs, o: '{options}', device: ':{path}'}}}}"));
+    let nfs = |options, path| {
+        file(format!(
+            "{{driver_opts: {{type: nfs, o: '{options}', device: ':{path}'}}}}"
+        ))
+    };
     let mut w = cluster(&[]);
     w.add_agent("a5", AGENT, &["allot.nfs_volumes:files:/srv"]);
-    let imported = import(&w, &nfs("addr=files,soft", "/srv/db"), &with_volume(), false);
+    let imported = import(
+        &w,
+        &nfs("addr=files,soft", "/srv/db"),
+        &with_volume(),
+        false,
+    );
     let app = &imported.as_ref().unwrap().group["apps"][0];
     assert_eq!(app["labels"]["ALLOT_DATA"], "exclusive");
     assert_eq!(app["container"]["volumes"].as_array().unwrap().len(), 1);
     run(&mut w, imported);
-    assert_eq!(Vec::from_iter(super::data::hosts_of(&w, "db").into_keys()), ["a5"]);
+    assert_eq!(
+        Vec::from_iter(super::data::hosts_of(&w, "db").into_keys()),
+        ["a5"]
+    );
     for (file, cause) in [
-        (nfs("addr=files", "/srv/other"), "files:/srv/db, which has the volume's data"),
-        (file("{}".to_owned()), "files:/srv/db, which has the volume's data"),
-        (nfs("addr=files,mountaddr=other", "/srv/db"), "mountaddr=other"),
+        (
+            nfs("addr=files", "/srv/other"),
+            "files:/srv/db, which has the volume's data",
+        ),
+        (
+            file("{}".to_owned()),
+            "files:/srv/db, which has the volume's data",
+        ),
+        (
+            nfs("addr=files,mountaddr=other", "/srv/db"),
+            "mountaddr=other",
+        ),
     ] {
         let error = import(&w, &file, &with_volume(), false).unwrap_err();
         assert!(error.contains(cause), "{error}");
     }
+}
+
+#[test]
+fn a_key_for_swarm_in_another_service_leaves_the_volume_of_an_image() {
+    let mut w = cluster(&[]);
+    let imported = import(&w, DB, &with_volume(), false);
+    run(&mut w, imported);
+    let file = "services: {db: {image: x}, web: {image: y, deploy: {update_config: {delay: 1s}}}}";
+    let group = import(&w, file, &with_volume(), false).unwrap().group;
+    let is_kept = |n: usize| {
+        group["apps"][n]
+            .to_string()
+            .contains("anonymous-data:/data")
+    };
+    assert_eq!([is_kept(0), is_kept(1)], [true, false], "{group}");
 }
