@@ -127,6 +127,14 @@ class Commands(Cluster):
             allot job wait $id >&2; cat ../out ../err | xargs""")
         self.assertEqual(printed, "out 0 out 1 out 2 err 0 err 1 err 2\n")
 
+    def test_a_removed_job_keeps_the_log_of_its_replacement_and_a_lost_log_has_a_note(self):
+        self.write("go.sh", "echo $1; touch $1; sleep $2")
+        printed, said = self.sh("""id=$(submit --stdout ../out -- sh go.sh old 600); soon "allot logs $id | grep old"
+            (allot job run --cpus 0.1 --wait --stdout ../out -- sh go.sh new 0; allot job rm $id; allot job wait $id || :) >&2
+            cat ../out* | sort | xargs; ! allot job run --retries 1 --wait --stdout ../failed -- false >&2""")
+        self.assertEqual(printed, "new old\n", said)
+        self.assertIn("lack those of its failed runs", said)
+
     def test_a_script_hears_of_an_ignored_match_and_of_git_but_not_of_its_own_files(self):
         self.write(".gitignore", "*.csv\n*.tmp\n")
         self.sh("git init -q; touch b.csv; mkdir src notes ../notes")
@@ -231,7 +239,7 @@ class Commands(Cluster):
         self.write("go.sh", "touch stamp; echo 2 > plot")
         printed, said = self.sh("echo 1 > plot; touch -d @1000 stamp; allot run -- sh go.sh; [ stamp -nt go.sh ]; cat plot")
         self.assertEqual(printed, "1\n")
-        self.assertIn("yours was not sent, and `!/plot`", said)
+        self.assertIn("if it is ignored, add `!/plot`", said)
 
     def test_the_file_of_another_user_stays_theirs_and_a_default_acl_holds(self):
         # This is `setfacl -d -m u::rwx,g::-,o::- private`.
@@ -674,6 +682,18 @@ class Executor(Cluster):
         self.assertEqual(printed, "True True False\n[]\n")
         self.assertEqual(re.findall(r"a call \w+ ([^,]+)", said), [f"{self.home}/data", "changed counts"], said)
 
+    def test_the_file_of_a_crashed_attempt_that_its_retry_finds_comes_back(self):
+        printed, _ = self.python("""
+            def train():
+                if not Path("model").exists():
+                    Path("model").write_text("weights")
+                    os._exit(1)
+            with Executor(1, cpus=0.1, mem=128) as pool:
+                pool.submit(train).result()
+                print(Path("model").read_text())
+            """)
+        self.assertEqual(printed, "weights\n")
+
     def test_a_log_that_a_worker_keeps_open_loses_no_line(self):
         printed, _ = self.python("""
             import logging
@@ -825,7 +845,7 @@ class Executor(Cluster):
                     time.sleep(0.02)
                 pool.terminate_workers()
             """)
-        self.assertRegex(said, "^then.*atexit handlers.*\n.*left a thread running.*\n.*unfinished calls do not come back\n$")
+        self.assertRegex(said, "^then.*atexit handlers.*\n.*left a thread running.*\n.*unfinished calls may be incomplete, or not come back\n$")
 
     def test_a_call_sees_that_the_caller_has_touched_a_file(self):
         printed, _ = self.python("""

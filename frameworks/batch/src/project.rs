@@ -143,11 +143,17 @@ impl ResultsArchive {
         })
     }
 
-    /// Unpacks it into a project's directory, and adds to the notes there. Blocks.
-    pub(crate) fn unpack(self, archive: File, root: &File) -> Result<(), DeliveryError> {
+    /// Unpacks it into a project's directory, and adds its own and the other `notes` to those there.
+    /// Blocks.
+    pub(crate) fn unpack(
+        self,
+        archive: File,
+        root: &File,
+        mut notes: Vec<String>,
+    ) -> Result<(), DeliveryError> {
         let origin = ResultOrigin::new(self.job.to_string(), self.submitted_ns);
         let report = ResultDirectory::new(root)?.unpack(&mut BufReader::new(archive), &origin)?;
-        let notes = report.notes;
+        notes.extend(report.notes.iter().map(ToString::to_string));
         let name = format!("{NOTES_PREFIX}{}", self.job.cluster);
         let flags = OFlags::WRONLY
             | OFlags::CREATE
@@ -158,7 +164,7 @@ impl ResultsArchive {
         if !notes.is_empty()
             && let Ok(file) = rustix::fs::openat(root, name, flags, Mode::from_raw_mode(0o666))
         {
-            let lines = notes.iter().map(|it| it.to_string().replace('\n', " "));
+            let lines = notes.iter().map(|it| it.replace('\n', " "));
             let lines = lines.map(|it| format!("job {}: {it}\n", self.job));
             // The results are in place, and holding the job would make it run again.
             let _ = File::from(file).write_all(String::from_iter(lines).as_bytes());

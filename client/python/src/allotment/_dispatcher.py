@@ -41,7 +41,7 @@ POLL_MILLIS = 10
 EXPLAIN_AFTER_SECONDS = 3
 EXPLAIN_INTERVAL_SECONDS = 15
 NOTES_MAX = 20
-UNFINISHED_NOTE = "the files of unfinished calls do not come back"
+UNFINISHED_NOTE = "the files of unfinished calls may be incomplete, or not come back"
 REPLY_LEN = 4 * records.PART_LEN
 
 

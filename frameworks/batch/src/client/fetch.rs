@@ -1,6 +1,6 @@
 //! Downloads the output that waits in the queue, and then removes it there.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::BufRead as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -339,13 +339,21 @@ pub fn take_notes(directory: &Path, cluster: u32) -> Vec<String> {
         return Vec::new();
     };
     // The jobs of an array often have the same note.
-    let mut seen = BTreeSet::new();
-    let is_new =
-        |line: &String| seen.insert(line.split_once(": ").map_or(&**line, |it| it.1).to_owned());
-    let mut lines = std::io::BufReader::new(file)
-        .lines()
-        .map_while(Result::ok)
-        .filter(is_new);
+    let (mut positions, mut counted) = (BTreeMap::new(), Vec::<(String, BTreeSet<String>)>::new());
+    for line in std::io::BufReader::new(file).lines().map_while(Result::ok) {
+        let (job, text) = line.split_once(": ").unwrap_or(("", &line));
+        let position = *positions.entry(text.to_owned()).or_insert(counted.len());
+        if position == counted.len() {
+            counted.push((line.clone(), BTreeSet::new()));
+        }
+        counted[position].1.insert(job.to_owned());
+    }
+    let mut lines = counted
+        .into_iter()
+        .map(|(line, jobs)| match jobs.len() - 1 {
+            0 => line,
+            n => format!("{line} (also {n} more job(s))"),
+        });
     let mut notes = Vec::from_iter(lines.by_ref().take(NOTES_MAX));
     match lines.count() {
         0 => drop(std::fs::remove_file(path)),

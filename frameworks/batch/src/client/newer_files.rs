@@ -15,6 +15,7 @@ use anyhow::Context as _;
 
 use crate::internal::core::job::JobKey;
 use crate::internal::job_options;
+use crate::internal::project::ResultsArchive;
 
 /// A download names this many files, and counts the others.
 const NOTES_MAX: usize = 10;
@@ -50,7 +51,8 @@ impl From<&JobView> for FetchedJob {
 #[derive(Debug, Clone, Copy)]
 struct ExistingFile {
     modified: SystemTime,
-    is_empty: bool,
+    /// It is empty, or the output of an interrupted run that the download continues.
+    is_contained: bool,
     /// The job keeps edits, and this is not an unedited result.
     is_edited: bool,
     /// It is the unedited stream of a failed job.
@@ -87,7 +89,7 @@ impl FetchedJob {
         let is_better = self.has_failed && !existing.is_from_failure;
         let is_contested =
             is_better || existing.is_edited || self.submitted.is_some_and(|at| modified > at);
-        match is_contested && !existing.is_empty && !is_equal() {
+        match is_contested && !existing.is_contained && !is_equal() {
             true => Placement::SetAside,
             false => Placement::Replace,
         }
@@ -131,7 +133,8 @@ impl NewerFiles {
             let origin = job.keeps_edits.then(|| result_origin(target)).flatten();
             Some(ExistingFile {
                 modified: metadata.modified().ok()?,
-                is_empty: metadata.len() == 0,
+                is_contained: metadata.len() == 0
+                    || origin.is_some() && starts_with(draft.path(), target),
                 is_edited: job.keeps_edits && origin.is_none(),
                 is_from_failure: origin == Some(stream_origin(true)),
                 margin: self.margin.filter(|_| !self.written.contains(target)),
@@ -246,10 +249,54 @@ fn reserve_name(path: &Path, tag: &str) -> io::Result<PathBuf> {
     }
 }
 
+/// The same rule for a stream that the queue writes itself. Keeps `target` under another name, and
+/// returns a note, if the user or another job has written it since the submission.
+pub(crate) fn keep_newer_stream(
+    draft: &Path,
+    target: &Path,
+    job: ResultsArchive,
+) -> io::Result<Option<String>> {
+    // The jobs of an array or a schedule have one submission, and replace each other's streams.
+    let origin = ResultOrigin::new("stream".to_owned(), job.submitted_ns);
+    mark_result(draft, &origin);
+    let submitted = UNIX_EPOCH + Duration::from_nanos(job.submitted_ns);
+    let is_kept = target
+        .metadata()
+        .and_then(|it| it.modified())
+        .is_ok_and(|it| it > submitted)
+        && !starts_with(draft, target)
+        && result_origin(draft).is_some()
+        && result_origin(target).as_ref() != Some(&origin);
+    if !is_kept {
+        return Ok(None);
+    }
+    let aside = reserve_name(target, &format!("before-{}", job.job))?;
+    fs::rename(target, &aside)?;
+    Ok(Some(format!(
+        "it replaces {}, which you or another job wrote after its submission; the earlier version is now {}",
+        target.display(),
+        aside.display()
+    )))
+}
+
+/// Whether `file` starts with all bytes of the regular file `start`.
+fn starts_with(file: &Path, start: &Path) -> bool {
+    let compare = || {
+        let len = start.metadata().ok().filter(|it| it.is_file())?.len();
+        let bytes = |path| {
+            Some(
+                BufReader::new(File::open(path).ok()?.take(len))
+                    .bytes()
+                    .map(Result::ok),
+            )
+        };
+        Some(bytes(file)?.eq(bytes(start)?))
+    };
+    compare().unwrap_or(false)
+}
+
 fn has_same_contents(a: &Path, b: &Path) -> io::Result<bool> {
-    let (a, b) = (File::open(a)?, File::open(b)?);
-    let bytes = |file| BufReader::new(file).bytes().map(Result::ok);
-    Ok(a.metadata()?.len() == b.metadata()?.len() && bytes(a).eq(bytes(b)))
+    Ok(a.metadata()?.len() == b.metadata()?.len() && starts_with(a, b))
 }
 
 #[cfg(test)]
@@ -293,7 +340,7 @@ mod tests {
             };
             let existing = ExistingFile {
                 modified: at(modified),
-                is_empty: facts.contains("empty"),
+                is_contained: facts.contains("empty"),
                 is_edited: facts.contains("edited"),
                 is_from_failure: facts.contains("again"),
                 margin: margin.map(Duration::from_secs),

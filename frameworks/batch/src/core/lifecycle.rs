@@ -621,6 +621,9 @@ impl QueueCore {
         job.completions = job.completions.saturating_add(1);
         job.exit = Some(exit);
         let (completions, size) = (job.completions, job.size);
+        let n_lost = job
+            .starts
+            .saturating_sub(completions.saturating_add(job.checkpoints));
         let verdict = self.exit_policy_verdict(now, key, &spec, (exit, success));
         if let ExitPolicyVerdict::Hold {
             code,
@@ -665,6 +668,21 @@ impl QueueCore {
                     "it ran {completions} times, and its output may include files that only an \
                      earlier run wrote or changed"
                 ));
+            }
+            if self.has_results(key) {
+                if completions > 1 && (spec.output.is_some() || spec.error.is_some()) {
+                    ending
+                        .add_remark("its standard output and error lack those of its failed runs");
+                }
+                if n_lost > 0 {
+                    let fix = match self.has_project_results(key) {
+                        true => "",
+                        false => "; with `--project .`, a held or evicted job keeps them",
+                    };
+                    ending.add_remark(&format!(
+                        "it has started again without the files and the output of {n_lost} run(s){fix}"
+                    ));
+                }
             }
             let phase = match (success, ending.has_timed_out) {
                 (true, _) => JobPhase::Completed,

@@ -14,6 +14,7 @@ use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
 use allotment_proto::internal::allot::JobUser;
 use rustix::fs::OFlags;
 
+use crate::internal::client::newer_files::keep_newer_stream;
 use crate::internal::core::spool::JobFileAccess;
 use crate::internal::core::{OutputTransferError, TransferFile};
 use crate::internal::project::ResultsArchive;
@@ -42,14 +43,18 @@ struct PendingOutputFile {
 
 impl PendingOutputFile {
     /// Delivers the results of a project, instead of their archive.
-    fn unpack(&self, archive: ResultsArchive) -> Result<(), OutputTransferError> {
+    fn unpack(
+        &self,
+        archive: ResultsArchive,
+        notes: Vec<String>,
+    ) -> Result<(), OutputTransferError> {
         let (user, root) = (
             self.user.as_ref(),
             Path::new(&self.file.to).with_file_name(""),
         );
         let unpacked = owner::read(user, &self.path).and_then(|file| {
             let directory = owner::open(user, &root, OFlags::DIRECTORY)?;
-            act_as(user, || Ok(archive.unpack(file, &directory)))
+            act_as(user, || Ok(archive.unpack(file, &directory, notes)))
         });
         let unpacked = unpacked.map_err(|error| write_error(&self.file, &error))?;
         unpacked.map_err(|failed| {
@@ -171,13 +176,22 @@ impl OutputFiles {
     /// Syncs the last file and renames all files to their destinations.
     pub(crate) fn commit(mut self) -> Result<(), OutputTransferError> {
         self.finish_file()?;
-        let mut touched = BTreeMap::new();
+        let (mut touched, mut notes) = (BTreeMap::new(), Vec::new());
+        let archive_of = |it: &PendingOutputFile| {
+            ResultsArchive::at(it.file.to.as_ref())
+                .filter(|_| !self.access.is_in_spool(&it.file.to))
+        };
+        let results = self.written.iter().find_map(archive_of);
         for pending in &self.written {
-            if let Some(archive) = ResultsArchive::at(pending.file.to.as_ref())
-                && !self.access.is_in_spool(&pending.file.to)
-            {
-                pending.unpack(archive)?;
+            if let Some(archive) = archive_of(pending) {
+                pending.unpack(archive, std::mem::take(&mut notes))?;
                 continue;
+            }
+            if let Some(job) = results.filter(|_| pending.file.standard) {
+                let kept = act_as(pending.user.as_ref(), || {
+                    keep_newer_stream(&pending.path, &pending.destination, job)
+                });
+                notes.extend(kept.map_err(|error| write_error(&pending.file, &error))?);
             }
             act_as(pending.user.as_ref(), || {
                 fs::rename(&pending.path, &pending.destination)

@@ -350,7 +350,9 @@ impl MapResults {
             output::note("the files of unfinished commands do not come back");
         }
         if self.returns_files && *self.has_repeated.get_mut() {
-            output::note("a command ran more than once, and only its last run returns files");
+            output::note(
+                "a command ran more than once, and only its last run returns files and output",
+            );
         }
         match end {
             MapEnd::Failed(error) => return Err(error),

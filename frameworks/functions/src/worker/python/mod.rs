@@ -235,6 +235,7 @@ impl PythonProcess {
                 () = tokio::time::sleep_until(wake) => {
                     self.flush(call).await;
                     if std::mem::replace(&mut wake, deadline) == deadline {
+                        self.abandon(call).await;
                         let message = timeout_message(self.timeout);
                         calls.respond(&call.id, CallOutcome::error("Sandbox.Timedout", &message));
                         return Ok(Some(ExitStatus::default()));
@@ -264,7 +265,7 @@ impl PythonProcess {
                 PythonEvent::Record(kind, data) => record::put(&mut self.unsent, kind, &data),
                 PythonEvent::Output => wake = wake.min(Instant::now() + OUTPUT_DELAY),
                 PythonEvent::Exited(status) => {
-                    self.flush(call).await;
+                    self.abandon(call).await;
                     return Ok(Some(status));
                 }
             }
@@ -277,6 +278,15 @@ impl PythonProcess {
         }
         self.finish(call, &result).await;
         Ok(is_exiting.then(ExitStatus::default))
+    }
+
+    /// Sends the files of a call that does not finish, because the next process would find them and
+    /// take them for the caller's.
+    async fn abandon(&mut self, call: &CurrentCall) {
+        self.group.kill();
+        let _ends_in_any_case = tokio::time::timeout(EXIT_TIME, self.group.child.wait()).await;
+        let _the_call_fails_in_any_case = self.send_files(call, false).await;
+        self.flush(call).await;
     }
 
     async fn write(&mut self, kind: u8, data: &[u8]) {
