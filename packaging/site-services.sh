@@ -67,11 +67,11 @@ layer=$(tar -c -C $image . | add_blob layer.v1.tar)
 config=$(jq '{architecture: "amd64", os: "linux", rootfs: {type: "layers", diff_ids: [.digest]}}' <<< "$layer" | add_blob config.v1+json)
 echo "{\"schemaVersion\": 2, \"mediaType\": \"application/vnd.oci.image.manifest.v1+json\", \"config\": $config, \"layers\": [$layer]}" \
     > $registry/manifests/latest
-install -d /srv/volumes/db
+install -d /var/volumes/db
 install -d -m 777 /srv/data/logs
 
 echo '/srv 10.79.0.0/24(rw,root_squash,no_subtree_check)' > /etc/exports
-echo '/srv/volumes 10.79.0.0/24(rw,no_root_squash,no_subtree_check)' >> /etc/exports
+echo '/var/volumes 10.79.0.0/24(rw,no_root_squash,no_subtree_check)' >> /etc/exports
 # Debian's server looks up a user's groups itself, which would hide a job that lacks them.
 sed -i 's/^manage-gids=y/manage-gids=n/' /etc/nfs.conf
 printf '[nfsd]\ngrace-time=15\nlease-time=15\n' > /etc/nfs.conf.d/site.conf

@@ -180,21 +180,21 @@ END
 }
 
 mounts_nfs_volumes() {
-    rejected 'nfs-volumes one:/srv/volumes/db' import_with_nfs /srv/volumes/db
+    rejected 'nfs-volumes one:/var/volumes/db' import_with_nfs /var/volumes/db
     on two systemd-run --unit registry busybox httpd -f -p 127.0.0.1:5000 -h /usr/local/share/registry
-    on two sh -c 'echo ALLOT_AGENT_FLAGS=--nfs-volumes=one:/srv/volumes,one:/srv/data/logs >> /etc/allot/env && systemctl restart allot-agent'
-    eventually import_with_nfs /srv/volumes/db --dry-run
-    import_with_nfs /srv/volumes/db --wait
-    eventually prints $'x\nx' on one cat /srv/volumes/db/{from-image,starts} /srv/data/logs/starts
+    on two sh -c 'echo ALLOT_AGENT_FLAGS=--nfs-volumes=one:/var/volumes,one:/srv/data/logs >> /etc/allot/env && systemctl restart allot-agent'
+    eventually import_with_nfs /var/volumes/db --dry-run
+    import_with_nfs /var/volumes/db --wait
+    eventually prints $'x\nx' on one cat /var/volumes/db/{from-image,starts} /srv/data/logs/starts
     on two systemctl restart allot-agent
     on one allot app restart /shop/db --wait
-    eventually prints $'x\nx' on one cat /srv/volumes/db/starts
-    rejected 'one:/srv/volumes/db' import_with_nfs /srv/volumes/missing
-    import_with_nfs /srv/volumes/missing --force
+    eventually prints $'x\nx' on one cat /var/volumes/db/starts
+    rejected 'one:/var/volumes/db' import_with_nfs /var/volumes/missing
+    import_with_nfs /var/volumes/missing --force
     eventually on one sh -c 'allot why /shop/db | grep "check that the server exports this path"'
-    on one allot app rm /shop/db --force --wait
+    on one allot app rm /shop/db --wait
     eventually prints '' on two ls /run/allot-nfs
-    prints $'x\nx' on one cat /srv/volumes/db/starts
+    prints $'x\nx' on one cat /var/volumes/db/starts
 }
 
 explains_user_namespaces() {
