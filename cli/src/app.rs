@@ -378,6 +378,17 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
                 (group_path(&app, true)?, "group")
             } else if api.pod(&app).await?.is_some() {
                 (pod_path(&app, "", true)?, "pod")
+            } else if api.find(&group_path(&app, false)?).await?.is_some()
+                && api
+                    .find(AppsRequest::get(checked_id(&app)?).target())
+                    .await?
+                    .is_none()
+            {
+                return Err(CliError::NotFound(format!(
+                    "{} is a group, not an app; pass --group to remove it with its apps",
+                    path(&app)
+                ))
+                .into());
             } else {
                 let request = AppsRequest::delete(checked_id(&app)?).force(true);
                 (request.target().to_owned(), "app")

@@ -5,10 +5,12 @@ use std::path::Path;
 
 use allotment_framework_sdk::runtime::volumes::VolumeClaim;
 use allotment_proto::allot::VolumeRef;
+use allotment_security::{accounts, teams};
 use allotment_types::{Fixed, ResourceName, Resources};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::relocate::notify_apps;
 use super::{VolumeSelector, report};
 use crate::context::CliContext;
 use crate::exit::CliError;
@@ -65,12 +67,68 @@ pub(super) async fn import(
     let data = if is_named && !all.volumes.iter().any(is_missing) {
         let data = VolumeRef::of_named(selector.volume.clone());
         node.import(&data, replace, chunks).await?;
+        note_other_copies(ctx, &all, &selector.volume, &node).await?;
+        note_other_team(ctx, &selector.volume).await;
         data
     } else {
         recreate(ctx, (&all, selector), &node, replace, chunks).await?
     };
     note_replaced(replace);
     report(ctx, "imported", &[data.id()], &node.agent.hostname)
+}
+
+/// Deleted apps follow the restored copy of a named volume. Others stay with theirs.
+async fn note_other_copies(
+    ctx: &CliContext,
+    all: &VolumeInventory,
+    id: &str,
+    to: &AgentVolumeClient,
+) -> anyhow::Result<()> {
+    let copies = Vec::from_iter(all.volumes.iter().filter(|it| it.id == id));
+    if copies
+        .iter()
+        .any(|it| it.agent_id == to.agent.id && !it.claims.is_empty())
+    {
+        return Ok(());
+    }
+    for copy in copies.iter().filter(|it| it.agent_id != to.agent.id) {
+        let host = &copy.node;
+        output::note(
+            &match copy.owner.as_ref().filter(|_| !copy.claims.is_empty()) {
+                Some(owner) => format!(
+                    "{owner} keeps the copy on {host}, and does not get these files; to replace that copy, scale it to 0 and pass `--to {host} --replace`"
+                ),
+                None => {
+                    notify_apps(ctx, all, copy, &to.agent.id).await?;
+                    format!(
+                        "{host} has another copy; remove it with `allot volume rm {id} --node {host}`"
+                    )
+                }
+            },
+        );
+    }
+    Ok(())
+}
+
+/// The name of a team's Compose volume starts with the team, but only its uid decides who gets it.
+async fn note_other_team(ctx: &CliContext, id: &str) {
+    let (uid, name) = id.split_once('/').unwrap_or_default();
+    let access = allotment_operator::access::list(ctx)
+        .await
+        .unwrap_or_default();
+    let is_of = |team: &&String| {
+        name.strip_prefix(*team)
+            .is_some_and(|it| it.starts_with(['-', '_']))
+    };
+    if let Some(team) = access.teams.iter().filter(is_of).max_by_key(|it| it.len())
+        && let Ok(Some(account)) = accounts::by_name(&teams::account(team))
+        && account.uid.to_string() != uid
+    {
+        output::note(&format!(
+            "the apps of team {team} do not get {id}; for them, import it as {}/{name}",
+            account.uid
+        ));
+    }
 }
 
 fn note_replaced(replace: bool) {

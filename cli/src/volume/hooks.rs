@@ -1,6 +1,6 @@
 //! The commands of `--before` and `--after`, which an export runs in a volume's task.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 
 use allotment_batch::condor::TaskCommand;
 use allotment_operator::task;
@@ -16,7 +16,7 @@ pub(super) struct ExportHooks<'a> {
     ctx: &'a CliContext,
     pub(super) args: &'a VolumeExportArgs,
     /// The task in which `--after` has yet to run.
-    prepared: Cell<Option<String>>,
+    prepared: RefCell<Option<String>>,
 }
 
 impl<'a> ExportHooks<'a> {
@@ -24,7 +24,7 @@ impl<'a> ExportHooks<'a> {
         Self {
             ctx,
             args,
-            prepared: Cell::new(None),
+            prepared: RefCell::new(None),
         }
     }
 
@@ -39,16 +39,18 @@ impl<'a> ExportHooks<'a> {
         let id = id.or_else(|| (volume.tasks.len() == 1).then_some(first)).ok_or_else(|| {
             usage(format!("several tasks use {}; name the app in which --before and --after should run instead of the volume", volume.id))
         })?;
-        self.prepared.set(Some(id.clone()));
+        self.prepared.replace(Some(id.clone()));
         self.run(id, "--before", self.args.before.as_deref()).await
     }
 
-    /// Does nothing unless it follows [`Self::before`].
+    /// Does nothing unless it follows [`Self::before`]. If it is cancelled, the next call repeats it.
     pub(super) async fn after(&self) -> anyhow::Result<()> {
-        let Some(id) = self.prepared.take() else {
+        let Some(id) = self.prepared.borrow().clone() else {
             return Ok(());
         };
-        self.run(&id, "--after", self.args.after.as_deref()).await
+        let ended = self.run(&id, "--after", self.args.after.as_deref()).await;
+        self.prepared.take();
+        ended
     }
 
     async fn run(&self, id: &str, flag: &str, command: Option<&str>) -> anyhow::Result<()> {

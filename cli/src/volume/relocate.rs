@@ -147,7 +147,7 @@ async fn move_one(
 }
 
 /// Lets deleted apps follow a named volume when they return. Their framework knows it only by its name.
-async fn notify_apps(
+pub(super) async fn notify_apps(
     ctx: &CliContext,
     all: &VolumeInventory,
     volume: &ListedVolume,

@@ -219,7 +219,7 @@ class Cluster(unittest.TestCase):
 
     def test_a_directory_with_data_is_never_replaced_by_an_empty_one_unnoticed(self):
         path = DATA / "wiki"
-        self.assertIn(f"no agent has {path}", allot("app", "import", project("wiki", path), "--wait"))
+        self.assertIn(f"no agent that allows {path} has it", allot("app", "import", project("wiki", path), "--wait"))
         wait_for_text("/wiki/db", "/data/starts", "x\n")
         self.assertIn(f"{path} of /wiki/db is not exported", attempt("volume", "export", "--all", "all")[1])
         path.rename(f"{path}.away")
@@ -236,6 +236,29 @@ class Cluster(unittest.TestCase):
         self.assertIn("no longer exists", allot("app", "import", "wiki.yml", "--wait"))
         allot("volume", "export", "/wiki/db", "series", "--keep", 1)
         self.assertEqual(len(list(host.ROOT.glob("series/*/*.tar"))), 2)
+
+        directory = host.ROOT / "two/named-volumes/0/wiki_data"
+        directory.rename(host.ROOT / "lost")
+        self.assertIn("had this volume's data", attempt("app", "restart", "/wiki/db", "--wait")[1])
+        directory.mkdir()
+        allot("app", "restart", "/wiki/db", "--force", "--wait")
+        allot("volume", "export", "/wiki/db", "series", "--keep", 1)
+        self.assertEqual(len(list(host.ROOT.glob("series/*/*.tar"))), 3)
+
+    def test_a_removed_app_returns_to_the_copy_that_was_restored_last(self):
+        allot("app", "import", project("mail"), "--wait")
+        wait_for_text("/mail/db", "/data/starts", "x\n")
+        allot("volume", "export", "/mail/db", "mail.tar", "--before", "echo good >> /data/starts", "--after", "echo bad >> /data/starts")
+        with agent("five", host.ROOT / "five"):
+            self.assertIn("/mail/db keeps the copy on two", allot("volume", "import", "0/mail_data", "mail.tar", "--to", "five"))
+            self.assertIn("on five is not exported", attempt("volume", "export", "--all", "all")[1])
+            allot("app", "rm", "--group", "/mail", "--wait")
+            self.assertIn("two has another copy", allot("volume", "import", "0/mail_data", "mail.tar", "--to", "five", "--replace"))
+            allot("app", "import", "mail.yml", "--wait")
+            wait_for_text("/mail/db", "/data/starts", "x\ngood\nx\n")
+            self.assertIn("--group", attempt("app", "rm", "/mail")[1])
+            allot("app", "rm", "--group", "/mail", "--wait")
+        allot("node", "rm", "five")
 
     def test_a_service_waits_until_all_its_volumes_have_moved(self):
         # The image's second VOLUME becomes a persistent one.

@@ -266,6 +266,10 @@ pub(crate) enum VolumeProvisionError {
         "the host path {path} had this app's data, and is missing; mount or restore it, or create the directory to start empty"
     )]
     DataMissing { path: String },
+    #[error(
+        "the directory {} had this volume's data, and is missing; bring it back, restore a backup with `allot volume import`, or create the directory to start empty", path.display()
+    )]
+    DirectoryMissing { path: PathBuf },
     #[error(transparent)]
     Sealed(#[from] SealError),
     #[error(

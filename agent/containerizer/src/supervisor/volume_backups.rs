@@ -12,12 +12,17 @@ pub(super) fn record_path(work_dir: &Path, volume: &Path) -> PathBuf {
     seal_path(work_dir, volume).with_extension("backup")
 }
 
-/// In Unix time.
+/// In Unix time. A backup from before the directory was created is of another one.
 pub fn last_backup(work_dir: &Path, volume: &Path) -> Option<u64> {
-    fs::read_to_string(record_path(work_dir, volume))
-        .ok()?
-        .parse()
-        .ok()
+    let record = record_path(work_dir, volume);
+    let (created, recorded) = (
+        volume.metadata().ok()?.created(),
+        record.metadata().ok()?.modified(),
+    );
+    if created.is_ok_and(|created| recorded.is_ok_and(|it| it < created)) {
+        return None;
+    }
+    fs::read_to_string(record).ok()?.parse().ok()
 }
 
 pub fn record_backup(work_dir: &Path, volume: &Path) -> io::Result<()> {

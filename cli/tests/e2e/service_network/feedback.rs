@@ -62,6 +62,10 @@ fn a_project_gets_its_files_and_its_failures_are_explained() -> anyhow::Result<(
         "--host-path-volumes",
     )?;
     outside.fails(
+        &format!("COMPOSE_PROJECT_NAME=other {MEMBER} app import other.yml"),
+        "--name shop/other",
+    )?;
+    outside.fails(
         &format!("{MEMBER} app import other.yml --name other"),
         "/other",
     )?;

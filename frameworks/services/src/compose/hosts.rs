@@ -51,7 +51,19 @@ impl GroupStorage {
             return self.select(|it| needed.contains_key(&it.id));
         }
         let key = source.path_or_name();
-        let with_data = self.select(|it| it.with_data.contains(&key));
+        let mut with_data = self.select(|it| it.with_data.contains(&key));
+        // A copy of a host path may have stayed on the host that its writer has left.
+        if let LocalSource::HostPath(path) = source
+            && let Some(hosts) = self
+                .written_paths
+                .get(path)
+                .filter(|_| !self.is_shared(source))
+            && with_data
+                .iter()
+                .any(|it| hosts.contains(&self.agents[*it].host))
+        {
+            with_data.retain(|it| hosts.contains(&self.agents[*it].host));
+        }
         match with_data.is_empty() {
             true => self.select(|it| it.empty.contains(&key)),
             false => with_data,
@@ -250,7 +262,10 @@ fn note_loss(
             "{source} no longer exists, and is created empty; `allot volume list --destroyed` shows whether you can restore it"
         )),
         LocalSource::HostPath(path) if !is_running && present.agents.iter().any(|it| it.allows(path)) => {
-            notes.add(format!("no agent has {source}, so it is created empty"));
+            notes.add(match had_data {
+                true => format!("{source} had the data of this group and no longer exists, so it is created empty"),
+                false => format!("no agent that allows {source} has it, so it is created empty"),
+            });
         }
         _ => {}
     }
@@ -306,6 +321,22 @@ fn check_source(
         );
         let fix = "remove the stale ones with `allot volume rm --node`".to_owned();
         return reject(subject, (cause, fix), project, notes);
+    }
+    let key = source.path_or_name();
+    let filled = present.select(|it| it.with_data.contains(&key));
+    let is_written = service.written_sources().any(|it| it == *source);
+    if holders.len() > 1
+        && filled.len() > 1
+        && (is_written || is_unneeded)
+        && !is_per_host
+        && !service.is_global()
+        && !present.is_shared(source)
+    {
+        notes.add(format!(
+            "services.{}: {} each have files in {data}, which may differ; a `node.hostname` constraint chooses which it gets",
+            service.name,
+            present.hosts(&filled)
+        ));
     }
     if !holders.is_empty() || (present.used.contains(source) && !silent.is_empty()) {
         return Ok(());

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use allotment_framework_sdk::security::Caller;
+use allotment_framework_sdk::security::{Caller, Object, Right};
 use allotment_images::host_access::{self, HostAccess};
 use allotment_images::internal::NFS_ATTRIBUTE;
 use allotment_images::run_options::VolumeSource;
@@ -42,6 +42,8 @@ pub struct GroupStorage {
     pub(crate) host_user: Option<String>,
     /// For each of those that an app of any group mounts, its agents with their hosts.
     pub(crate) needed_copies: BTreeMap<String, BTreeMap<String, String>>,
+    /// For each host path, the hosts on which the exclusive apps that the caller may view write to it.
+    pub(crate) written_paths: BTreeMap<PathBuf, BTreeSet<String>>,
     /// The import adds these three: the agents' answers, that of `/v1/images`, and whether it has
     /// `--force`.
     pub(crate) agents: Vec<AgentData>,
@@ -154,6 +156,7 @@ impl ServicesCore {
         let host_user = self.host_user_for(group, caller);
         let mut storage = GroupStorage {
             needed_copies: self.needed_copies(&host_user),
+            written_paths: self.written_paths(caller),
             host_user: Some(host_user),
             ..GroupStorage::default()
         };
@@ -236,6 +239,32 @@ impl ServicesCore {
         storage.has_role =
             self.settings.role != Role::star() || enclosing.any(|it| it.enforce_role);
         storage
+    }
+
+    fn written_paths(&self, caller: Option<&Caller>) -> BTreeMap<PathBuf, BTreeSet<String>> {
+        let mut paths: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        for (id, record) in &self.data_records {
+            let is_visible = caller.is_none_or(|it| it.can(Right::View, Object::App(id.as_str())));
+            let Some(state) = self
+                .apps
+                .get(id)
+                .filter(|it| is_visible && it.spec.is_labelled_exclusive())
+            else {
+                continue;
+            };
+            for path in state
+                .spec
+                .written_sources()
+                .into_iter()
+                .filter_map(LocalSource::into_path)
+            {
+                paths
+                    .entry(path)
+                    .or_default()
+                    .extend(record.locations.iter().map(|it| it.host.clone()));
+            }
+        }
+        paths
     }
 
     fn app_storage(&self, app: &AppDefinition, image: &str) -> AppStorage {
