@@ -29,7 +29,7 @@ use super::super::protocol::id_map::{IdMapping, RANGE_LEN};
 use super::containers::LiveContainers;
 use super::error::VolumeProvisionError;
 use super::user::ContainerUser;
-use super::{permissions, sandbox, volume_backups, volume_seal};
+use super::{permissions, sandbox, volume_seal};
 use crate::spec::confinement::MountSource;
 use crate::spec::volumes::is_mount_root;
 use crate::spec::{ContainerId, ContainerLaunch};
@@ -154,7 +154,6 @@ impl VolumeOwners {
         user: &ContainerUser,
     ) -> Result<(), VolumeProvisionError> {
         volume_seal::check_unsealed(&self.work_dir, &volume_use.volume)?;
-        self.check_present(&volume_use.volume)?;
         let lock = {
             let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
             locks.retain(|_, lock| Arc::strong_count(lock) > 1);
@@ -166,21 +165,6 @@ impl VolumeOwners {
                 path: volume_use.volume.clone(),
                 error,
             })
-    }
-
-    /// A volume is destroyed with its records, so one that has only those has lost its data.
-    fn check_present(&self, volume: &Path) -> Result<(), VolumeProvisionError> {
-        let records = [record_path, volume_backups::record_path];
-        let is_lost = volume.try_exists().is_ok_and(|exists| !exists)
-            && records
-                .iter()
-                .any(|path| path(&self.work_dir, volume).exists());
-        match is_lost {
-            true => Err(VolumeProvisionError::DirectoryMissing {
-                path: volume.to_owned(),
-            }),
-            false => Ok(()),
-        }
     }
 
     /// Describes a task group's use of a volume. Blocks.

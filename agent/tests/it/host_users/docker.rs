@@ -48,11 +48,7 @@ async fn a_new_volume_belongs_to_the_images_user_under_any_host_user() {
             )
         };
         assert_eq!(output(&mut c, task("new")).await, "999\n999\n", "{user}");
-        let directory = c
-            .work_dir()
-            .join(format!("named-volumes/{}/named", uid(user)));
-        fs::remove_dir_all(&directory).unwrap();
-        fs::create_dir(directory).unwrap();
+        fs::remove_dir_all(c.work_dir().join("named-volumes")).unwrap();
         assert_eq!(output(&mut c, task("again")).await, "999\n999\n", "{user}");
         c.agent.stop().await;
     }

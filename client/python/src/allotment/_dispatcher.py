@@ -331,9 +331,10 @@ class Dispatcher(threading.Thread):
 
     def _on_failed(self, call: Call, kind: str, message: str) -> None:
         error: Exception
+        if kind in ("Sandbox.Timedout", "Runtime.OutOfMemory"):
+            self.note_on_files(UNFINISHED_NOTE)
         if kind == "Sandbox.Timedout":
             error = futures.TimeoutError(f"{message}; raise time_limit")
-            self.note_on_files(UNFINISHED_NOTE)
         elif kind == "Command.LostOutput":
             error = OSError(message)
         elif call.n_crashes < self._retries:

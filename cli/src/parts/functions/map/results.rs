@@ -346,7 +346,12 @@ impl MapResults {
                 "item {first_missing} has not finished, so the output has gaps before its last {n_waiting} results; with --joblog a map can resume"
             ));
         }
-        if self.returns_files && (self.has_lost_files || matches!(end, MapEnd::Interrupted)) {
+        let is_cut_short = match &end {
+            MapEnd::Interrupted => true,
+            MapEnd::Failed(error) => crate::exit::is_closed_pipe(error) && self.has_project,
+            MapEnd::Complete => matches!(self.halted, Some((MapFlow::Stop, _))),
+        };
+        if self.returns_files && (self.has_lost_files || is_cut_short) {
             output::note("the files of unfinished commands do not come back");
         }
         if self.returns_files && *self.has_repeated.get_mut() {
