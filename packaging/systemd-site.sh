@@ -180,7 +180,7 @@ END
 }
 
 mounts_nfs_volumes() {
-    rejected 'nfs-volumes one:/var/volumes/db' import_with_nfs /var/volumes/db
+    eventually rejected 'nfs-volumes one:/var/volumes/db' import_with_nfs /var/volumes/db
     on two systemd-run --unit registry busybox httpd -f -p 127.0.0.1:5000 -h /usr/local/share/registry
     on two sh -c 'echo ALLOT_AGENT_FLAGS=--nfs-volumes=one:/var/volumes,one:/srv/data/logs >> /etc/allot/env && systemctl restart allot-agent'
     eventually import_with_nfs /var/volumes/db --dry-run

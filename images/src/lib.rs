@@ -71,8 +71,8 @@ pub use self::{
 /// For Allotment's own crates. It is not offered, and may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    /// A task's variable with a JSON list of host paths. If the task mounts one that is missing, its
-    /// agent fails it instead of creating the directory.
+    /// A task's variable with a JSON list of host paths and names of volumes. If the task mounts one
+    /// that is missing, its agent fails it instead of creating the directory.
     pub const EXISTING_PATHS_VARIABLE: &str = "ALLOT_EXISTING_PATHS";
 
     pub use crate::nfs::{NFS_ATTRIBUTE, NfsOptionsError, NfsVolume, split_export};

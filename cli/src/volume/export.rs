@@ -245,7 +245,7 @@ async fn to_directory(
     if selector.is_none() {
         for stale in pending.extract_if(.., is_stale) {
             output::note(&format!(
-                "the copy of {0} on {1} is not exported, because its owner uses another; remove it with `allot volume rm {0} --node {1}`",
+                "the copy of {0} on {1} is not exported, because its owner uses another; if you need it, run `allot volume export {0} FILE --node {1}`",
                 stale.id, stale.node
             ));
         }

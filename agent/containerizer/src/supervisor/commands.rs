@@ -230,7 +230,11 @@ impl LauncherSupervisor {
                             &isolators,
                             shared_devices.as_ref(),
                         )?;
-                        super::existing_paths::check(&mut launch, &isolators.host_path_volumes)?;
+                        super::existing_paths::check(
+                            &mut launch,
+                            &isolators.host_path_volumes,
+                            (&work_dir, &user),
+                        )?;
                         named_volumes::resolve(&mut launch, &work_dir, &user)?;
                         user_cache::provide(&mut launch, &work_dir, &user)
                             .map_err(|error| LaunchError::UserCache { error })?;

@@ -267,7 +267,7 @@ pub(crate) enum VolumeProvisionError {
     )]
     DataMissing { path: String },
     #[error(
-        "the directory {} had this volume's data, and is missing; bring it back, restore a backup with `allot volume import`, or create the directory to start empty", path.display()
+        "the directory {} had this volume's data, and is missing; move a copy from `allot volume list` here, restore a backup with `allot volume import`, or create the directory to start empty", path.display()
     )]
     DirectoryMissing { path: PathBuf },
     #[error(transparent)]

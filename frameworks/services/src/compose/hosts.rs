@@ -182,6 +182,7 @@ pub(super) fn place(
     for service in services.iter() {
         for source in service.mounted_sources() {
             note_loss(service, &source, project, notes);
+            note_copies(service, &source, project, notes);
             if !service.has_had(&source, project) {
                 check_source(service, &source, project, notes)?;
             }
@@ -251,6 +252,16 @@ fn note_loss(
     {
         return;
     }
+    // It waits for a node that has left.
+    let waits = |place: &AppPlace| {
+        place.local_data.contains(source)
+            && present
+                .select(|it| place.hosts.contains(&it.host))
+                .is_empty()
+    };
+    if service.place(project).is_some_and(waits) {
+        return;
+    }
     // The agent refuses to create the path of a service that still exists.
     let is_running =
         service.has_had(source, project) && present.apps.contains_key(&label(&service.name));
@@ -268,6 +279,36 @@ fn note_loss(
             });
         }
         _ => {}
+    }
+}
+
+/// Says that a new service, or one that was deleted, may get a stale copy of a source.
+fn note_copies(
+    service: &ComposeService,
+    source: &LocalSource,
+    project: &Project<'_>,
+    notes: &ComposeWarnings,
+) {
+    let (present, key) = (project.present, source.path_or_name());
+    let filled = present.select(|it| it.with_data.contains(&key));
+    let is_settled =
+        service.has_had(source, project) && present.apps.contains_key(&label(&service.name));
+    // An operator provides the same read-only files on many hosts.
+    let is_data =
+        source.volume_name().is_some() || service.written_sources().any(|it| it == *source);
+    let is_per_host = service.is_global() || service.has_copy_per_host(source, project);
+    if is_data
+        && !is_settled
+        && !is_per_host
+        && !present.is_shared(source)
+        && filled.len() > 1
+        && present.holders(source).len() > 1
+    {
+        notes.add(format!(
+            "services.{}: {} each have files in {source}, which may differ; check that it starts where the current ones are",
+            service.name,
+            present.hosts(&filled)
+        ));
     }
 }
 
@@ -321,22 +362,6 @@ fn check_source(
         );
         let fix = "remove the stale ones with `allot volume rm --node`".to_owned();
         return reject(subject, (cause, fix), project, notes);
-    }
-    let key = source.path_or_name();
-    let filled = present.select(|it| it.with_data.contains(&key));
-    let is_written = service.written_sources().any(|it| it == *source);
-    if holders.len() > 1
-        && filled.len() > 1
-        && (is_written || is_unneeded)
-        && !is_per_host
-        && !service.is_global()
-        && !present.is_shared(source)
-    {
-        notes.add(format!(
-            "services.{}: {} each have files in {data}, which may differ; a `node.hostname` constraint chooses which it gets",
-            service.name,
-            present.hosts(&filled)
-        ));
     }
     if !holders.is_empty() || (present.used.contains(source) && !silent.is_empty()) {
         return Ok(());

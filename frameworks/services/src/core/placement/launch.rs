@@ -52,7 +52,7 @@ pub(in crate::core) struct InstanceParts {
     pub(in crate::core) volumes: Resources,
     /// The requests to turn persistent volumes of this agent into named ones.
     pub(in crate::core) adoptions: Vec<mesos::Volume>,
-    /// The host paths that the agent must not create.
+    /// The host paths and named volumes that the agent must not create.
     pub(in crate::core) paths_with_data: BTreeSet<PathBuf>,
     pub(in crate::core) slot: Option<u32>,
 }

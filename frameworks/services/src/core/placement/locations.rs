@@ -40,7 +40,7 @@ pub(in crate::core) struct DataLocation {
     /// The named volumes that were moved ahead of the app's other data, each with its new agent.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(in crate::core) moved: BTreeMap<String, String>,
-    /// The host paths to which an exclusive app has written there.
+    /// The host paths, and the names of the volumes, to which an exclusive app has written there.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     paths: BTreeSet<PathBuf>,
 }
@@ -238,7 +238,7 @@ impl ServicesCore {
             .is_some_and(|it| it.used.contains(&source))
     }
 
-    /// The host paths that had the app's data on this host. A new machine may have taken its name.
+    /// The host paths and volumes that had the app's data on this host. A new machine may have taken its name.
     pub(in crate::core) fn paths_with_data(
         &self,
         app: &AppDefinition,

@@ -1,6 +1,7 @@
 //! Named volumes as objects: the apps that use each, and the host user under whom an agent stores it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use allotment_framework_sdk::runtime::volumes::VolumeClaim;
 use allotment_types::AgentId;
@@ -199,6 +200,11 @@ impl ServicesCore {
             let stays = |it: &DataLocation| {
                 it.agent_of(volume.name) != volume.agent || (!is_lost && sources.len() > 1)
             };
+            for location in &mut record.locations {
+                if location.agent_of(volume.name) == volume.agent {
+                    location.paths.remove(Path::new(volume.name));
+                }
+            }
             match &to {
                 Some(to) => (record.locations.iter_mut().chain(record.slots.values_mut()))
                     .for_each(|it| it.follow(&sources, volume, to)),

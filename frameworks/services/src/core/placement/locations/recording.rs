@@ -25,6 +25,7 @@ impl ServicesCore {
             return;
         };
         let sources = app.local_data();
+        self.forget_unmounted_volumes(&app);
         // The record stays, because a rollback may bring the mounts back.
         if sources.is_empty() {
             return;
@@ -111,7 +112,23 @@ impl ServicesCore {
         record.slots.retain(|_, it| !it.is_abandoned_by(app));
     }
 
-    /// Records where started tasks write to host paths. A reboot may empty the temporary ones.
+    /// Nothing reports the removal of a volume that no app mounts, so it may be created again.
+    fn forget_unmounted_volumes(&mut self, app: &AppDefinition) {
+        let is_kept =
+            |it: &PathBuf| it.is_absolute() || it.to_str().is_some_and(|it| app.mounts_named(it));
+        let has_others =
+            |it: &&AppDataRecord| !it.locations.iter().flat_map(|it| &it.paths).all(is_kept);
+        if let Some(mut record) = self.data_records.get(&app.id).filter(has_others).cloned() {
+            record
+                .locations
+                .iter_mut()
+                .for_each(|it| it.paths.retain(is_kept));
+            self.save_data_record(&app.id, Some(record));
+        }
+    }
+
+    /// Records where started tasks write to host paths and named volumes. A reboot may empty the
+    /// temporary paths.
     fn record_paths(&self, app: &AppDefinition, record: &mut AppDataRecord) {
         let is_lasting =
             |path: &PathBuf| ["/tmp", "/dev/shm"].iter().all(|it| !path.starts_with(it));
@@ -122,10 +139,19 @@ impl ServicesCore {
             let task = instance.task.as_ref().filter(|it| it.started_at.is_some());
             let here = |it: &&mut DataLocation| task.is_some_and(|task| task.host == it.host);
             if let Some(location) = record.locations.iter_mut().find(here) {
-                let written = instance.app.written_sources().into_iter();
-                location.paths.extend(
+                // A volume with a template has another name for each slot.
+                let is_literal = |it: &LocalSource| {
+                    it.volume_name()
+                        .is_none_or(|name| app.parameters().any(|it| it.value.contains(name)))
+                };
+                let written = instance
+                    .app
+                    .written_sources()
+                    .into_iter()
+                    .filter(is_literal);
+                (location.paths).extend(
                     written
-                        .filter_map(LocalSource::into_path)
+                        .map(|it| it.path_or_name().into())
                         .filter(is_lasting),
                 );
             }
