@@ -187,7 +187,7 @@ mounts_nfs_volumes() {
     import_with_nfs /var/volumes/db --wait
     eventually prints $'x\nx' on one cat /var/volumes/db/{from-image,starts} /srv/data/logs/starts
     on two systemctl restart allot-agent
-    on one allot app restart /shop/db --wait
+    on one allot app restart /shop/db
     eventually prints $'x\nx' on one cat /var/volumes/db/starts
     rejected 'one:/var/volumes/db' import_with_nfs /var/volumes/missing
     import_with_nfs /var/volumes/missing --force

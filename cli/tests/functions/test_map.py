@@ -52,7 +52,7 @@ class Map(FunctionsTest):
         self.alpha.write("flaky.sh", script)
         out, err = self.alpha.run("allot map --retries 2 -- sh flaky.sh", "3\n4\n1\n", code=1)
         self.assertEqual(out, "3\n1\n")
-        self.assertRegex(err, "too early\nerror: input 4 failed: .*exit status 7\nerror: 1 of 3 inputs failed")
+        self.assertRegex(err, "too early\nerror: input 4 failed: .*exit status 7\nnote: a command ran more than once.*\nerror: 1 of 3 inputs failed")
         self.alpha.deploy("f", "--cpus 2")
         events = [str(n) for n in range(2000)]
         events[700], events[1400] = "os._exit(1)", "'x' * (400 << 20)"

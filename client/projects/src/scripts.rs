@@ -31,6 +31,8 @@ const UPWARD_IDIOMS: [&str; 9] = [
 const HOME_IDIOMS: [&str; 5] = ["\"HOME\"", "'HOME'", "\"~\"", "'~'", ".home()"];
 /// Programs record their revision with these.
 const GIT_QUERIES: [&str; 5] = ["describe", "diff", "log", "rev-parse", "status"];
+/// A line may be a whole file, and have a program's name many times.
+const COMMAND_LEN_MAX: usize = 200;
 const SCRIPTS_MAX: usize = 100;
 const SCRIPT_LEN_MAX: u64 = 256 << 10;
 const TOTAL_LEN_MAX: u64 = 2 << 20;
@@ -180,7 +182,9 @@ impl Mentions {
 /// The rest of each line after this program, in a script or as the start of a list of arguments.
 fn commands<'a>(text: &'a [u8], program: &'a str) -> impl Iterator<Item = &'a [u8]> {
     memchr::memmem::find_iter(text, program.as_bytes()).filter_map(move |at| {
-        let rest = text[at + program.len()..].split(|it| *it == b'\n').next()?;
+        let rest = &text[at + program.len()..];
+        let rest = &rest[..rest.len().min(COMMAND_LEN_MAX)];
+        let rest = rest.split(|it| *it == b'\n').next()?;
         let is_word = (at == 0 || !is_in_path(&text[at - 1])) && b" \"'".contains(rest.first()?);
         is_word.then_some(rest)
     })
