@@ -91,7 +91,9 @@ class Parallel(FunctionsTest):
         self.alpha.write("b", "y\n")
         counted = f"'echo >> {self.shared}/runs; grep -c x {{}}' ::: a b"
         self.assertEqual(self.alpha.run(f"allot map {counted}", code=1)[0], "1\n0\n")
-        self.assertEqual(self.alpha.run(f"allot map --success-codes 0,1 {counted}"), ("1\n0\n", ""))
+        out, err = self.alpha.run(f"allot map --success-codes 0,1 {counted}")
+        self.assertEqual(out, "1\n0\n")
+        self.assertRegex(err, "^sending only the files that each command names.*\n$")
         self.assertEqual((self.shared / "runs").read_text(), "\n" * 4)
         for policy, code in [("now,fail=1", 3), ("soon,fail=1", 3), ("now,success=2", 0), ("soon,done=1", 0)]:
             line = f"-j1 --halt {policy} 'echo {{}}; exit {{}}' ::: 0 3 0 4 0"
