@@ -60,7 +60,7 @@ mod image_root;
 mod launch_error;
 pub mod named_volumes;
 pub mod nested;
-mod nfs_mounts;
+pub(crate) mod nfs_mounts;
 mod outgoing;
 mod path_image;
 mod permissions;

@@ -9,6 +9,8 @@ use allotment_images::internal::NfsVolume;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
+use super::provision::Provisioner;
+
 /// It is outside the work directory, so that whoever deletes that cannot reach a server's files.
 const MOUNT_POINTS: &str = "/run/allot-nfs";
 const NFS_PORT: u16 = 2049;
@@ -36,6 +38,11 @@ const fn fix(errno: Errno) -> &'static str {
         Errno::EINVAL => "check the volume's options",
         _ => "check that the server runs, and set nfsvers=4 unless it and this agent run rpcbind",
     }
+}
+
+/// Lets containers mount these exports, which are separated by commas. Only the first call counts.
+pub fn allow_nfs_exports(provisioner: &Provisioner, exports: String) {
+    provisioner.plugins().nfs_exports.get_or_init(|| exports);
 }
 
 /// The mount point of a container's volume.

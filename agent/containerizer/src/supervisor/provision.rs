@@ -108,11 +108,6 @@ pub(crate) struct ProvisionedResources {
     pub(super) volumes: OpenedSharedVolumes,
 }
 
-/// Lets containers mount these exports, which are separated by commas. Only the first call counts.
-pub fn allow_nfs_exports(provisioner: &Provisioner, exports: String) {
-    provisioner.0.plugins.nfs_exports.get_or_init(|| exports);
-}
-
 impl Provisioner {
     /// Opens the state that an earlier run left, and keeps that of the `live` containers. Blocks.
     ///
@@ -164,6 +159,10 @@ impl Provisioner {
             live,
             cleanups: Mutex::default(),
         })))
+    }
+
+    pub(super) fn plugins(&self) -> &VolumePlugins {
+        &self.0.plugins
     }
 
     /// The images of this agent.
