@@ -172,11 +172,13 @@ fn the_options_of_a_driver_never_hide_data_or_give_an_empty_directory() {
             .map(|it| it.group["apps"][0]["container"]["volumes"][0].clone())
     };
     assert_eq!(first_volume(&w, &bind).unwrap()["hostPath"], "/srv/db");
-    assert!(
-        first_volume(&w, &nfs)
-            .unwrap_err()
-            .contains("--nfs-volumes files:/db")
+    assert_eq!(
+        first_volume(&w, &nfs).unwrap()["external"]["name"],
+        "shop_d"
     );
+    let refusing = serde_json::from_value(json!({ "nfsExports": "" })).unwrap();
+    let refusal = convert(&nfs, Path::new("/srv/shop"), &refusing).unwrap_err();
+    assert!(refusal.to_string().contains("--nfs-volumes files:/db"));
     deploy(&mut w, &file("{}"));
     w.settle();
     for file in [&bind, &nfs] {
