@@ -11,7 +11,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use super::provision::Provisioner;
 
-/// It is outside the work directory, so that whoever deletes that cannot reach a server's files.
+/// It is outside the work directory, so that deleting that directory cannot delete files on a server.
 const MOUNT_POINTS: &str = "/run/allot-nfs";
 const NFS_PORT: u16 = 2049;
 
