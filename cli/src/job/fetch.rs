@@ -71,7 +71,7 @@ pub(super) async fn run(ctx: &CliContext, args: JobFetchArgs) -> anyhow::Result<
     if let Some(n @ 1..) = n_unfinished {
         message += &format!("; {n} have not finished, so fetch again after `allot job wait`");
     } else if report.n_jobs == 0 && n_unfinished.is_some() {
-        message += "; none waits in the cluster: it was delivered already, or there was none";
+        message += "; none waits in the cluster: it was delivered already, there was none, or it was removed with its job";
     }
     output::done(
         ctx.output,

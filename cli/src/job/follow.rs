@@ -181,17 +181,8 @@ async fn only_held(
         return Ok(Vec::new());
     };
     let more = if page.more { " or more" } else { "" };
-    // Removing such a job only starts the same transfer.
-    let removal = match page
-        .jobs
-        .iter()
-        .all(|it| it.reason().contains("--discard-output"))
-    {
-        true => "which repeats only the transfer of their files",
-        false => "or remove them with `allot job rm`",
-    };
     let mut lines = vec![format!(
-        "only held jobs remain ({}{more}); release them with `allot job release {}`, {removal}",
+        "only held jobs remain ({}{more}); fix the cause, and release them with `allot job release {}`",
         page.jobs.len(),
         first.cluster
     )];

@@ -143,32 +143,50 @@ impl ResultsArchive {
         })
     }
 
-    /// Unpacks it into a project's directory, and adds its own and the other `notes` to those there.
-    /// Blocks.
-    pub(crate) fn unpack(
-        self,
-        archive: File,
-        root: &File,
-        mut notes: Vec<String>,
-    ) -> Result<(), DeliveryError> {
+    /// Unpacks it into a project's directory, and adds its notes to those there. Blocks.
+    pub(crate) fn unpack(self, archive: File, root: &File) -> Result<(), DeliveryError> {
         let origin = ResultOrigin::new(self.job.to_string(), self.submitted_ns);
         let report = ResultDirectory::new(root)?.unpack(&mut BufReader::new(archive), &origin)?;
-        notes.extend(report.notes.iter().map(ToString::to_string));
-        let name = format!("{NOTES_PREFIX}{}", self.job.cluster);
-        let flags = OFlags::WRONLY
-            | OFlags::CREATE
-            | OFlags::APPEND
-            | OFlags::NOFOLLOW
-            | OFlags::NONBLOCK
-            | OFlags::CLOEXEC;
-        if !notes.is_empty()
-            && let Ok(file) = rustix::fs::openat(root, name, flags, Mode::from_raw_mode(0o666))
-        {
-            let lines = notes.iter().map(|it| it.replace('\n', " "));
-            let lines = lines.map(|it| format!("job {}: {it}\n", self.job));
-            // The results are in place, and holding the job would make it run again.
-            let _ = File::from(file).write_all(String::from_iter(lines).as_bytes());
-        }
+        let notes = Vec::from_iter(report.notes.iter().map(ToString::to_string));
+        leave_notes(root, self.job, &notes);
         Ok(())
+    }
+}
+
+/// The command whose standard output and error the queue writes to its user's files.
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+pub(crate) struct CommandStreams {
+    pub(crate) cluster: u32,
+    pub(crate) proc: u32,
+    pub(crate) submitted_ns: u64,
+    /// An interrupted run counts as failed.
+    pub(crate) has_failed: bool,
+    /// The directory of its results and its notes.
+    pub(crate) directory: String,
+}
+
+impl CommandStreams {
+    pub(crate) const fn job(&self) -> JobKey {
+        let (cluster, proc) = (self.cluster, self.proc);
+        JobKey { cluster, proc }
+    }
+}
+
+/// Adds `notes` to those that wait in the directory of a job's results.
+pub(crate) fn leave_notes(root: &File, job: JobKey, notes: &[String]) {
+    let name = format!("{NOTES_PREFIX}{}", job.cluster);
+    let flags = OFlags::WRONLY
+        | OFlags::CREATE
+        | OFlags::APPEND
+        | OFlags::NOFOLLOW
+        | OFlags::NONBLOCK
+        | OFlags::CLOEXEC;
+    if !notes.is_empty()
+        && let Ok(file) = rustix::fs::openat(root, name, flags, Mode::from_raw_mode(0o666))
+    {
+        let lines = notes.iter().map(|it| it.replace('\n', " "));
+        let lines = lines.map(|it| format!("job {job}: {it}\n"));
+        // The results are in place, and holding the job would make it run again.
+        let _ = File::from(file).write_all(String::from_iter(lines).as_bytes());
     }
 }

@@ -1,4 +1,5 @@
-//! Keeps a download from destroying a file that the user or another job has written.
+//! Keeps a download, or a stream that the queue writes itself, from destroying a file that the user
+//! or another job has written.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -15,7 +16,7 @@ use anyhow::Context as _;
 
 use crate::internal::core::job::JobKey;
 use crate::internal::job_options;
-use crate::internal::project::ResultsArchive;
+use crate::internal::project::CommandStreams;
 
 /// A download names this many files, and counts the others.
 const NOTES_MAX: usize = 10;
@@ -43,6 +44,18 @@ impl From<&JobView> for FetchedJob {
             keeps_edits: job.spec.as_ref().is_some_and(|spec| {
                 spec.delivery.is_some() || job_options::of(spec).project.is_some()
             }),
+        }
+    }
+}
+
+impl From<&CommandStreams> for FetchedJob {
+    fn from(streams: &CommandStreams) -> Self {
+        Self {
+            key: streams.job(),
+            submitted: Some(UNIX_EPOCH + Duration::from_nanos(streams.submitted_ns)),
+            ended: None,
+            has_failed: streams.has_failed,
+            keeps_edits: true,
         }
     }
 }
@@ -94,6 +107,80 @@ impl FetchedJob {
             false => Placement::Replace,
         }
     }
+
+    /// Applies [`Self::placement`] to the file at `target`, and says why it would be set aside.
+    fn examine(
+        self,
+        draft: Option<&Path>,
+        target: &Path,
+        margin: Option<Duration>,
+    ) -> Option<(Placement, &'static str)> {
+        let metadata = target.metadata().ok().filter(|it| it.is_file())?;
+        let origin = self.keeps_edits.then(|| result_origin(target)).flatten();
+        let is_continued = || draft.is_some_and(|it| starts_with(it, target));
+        let existing = ExistingFile {
+            modified: metadata.modified().ok()?,
+            is_contained: metadata.len() == 0 || origin.is_some() && is_continued(),
+            // Without marks, each run of a schedule would keep the stream of the one before.
+            is_edited: self.keeps_edits && origin.is_none() && can_have_mark(target),
+            is_from_failure: origin == Some(stream_origin(true)),
+            margin,
+        };
+        let is_equal = || draft.is_some_and(|it| has_same_contents(it, target).unwrap_or(false));
+        let why = match (self.has_failed, existing.is_edited) {
+            (true, _) => "although it has failed or was interrupted",
+            (_, true) => "which is not a job's unedited output",
+            _ if origin.is_some() => "which is the output of its earlier run or of another job",
+            _ => "which you or another job wrote after its submission",
+        };
+        Some((self.placement(existing, is_equal), why))
+    }
+
+    /// Gives the file at `target` another name, or a copy if it is about to be rewritten in place.
+    /// Returns the end of a note.
+    fn set_aside(self, target: &Path, why: &str, is_copied: bool) -> io::Result<String> {
+        let aside = reserve_name(target, &format!("before-{}", self.key))?;
+        let kept = match is_copied {
+            true => fs::copy(target, &aside).map(drop),
+            false => fs::rename(target, &aside),
+        };
+        kept.inspect_err(|_| drop(fs::remove_file(&aside)))?;
+        let (target, aside) = (target.display(), aside.display());
+        Ok(format!(
+            "replaces {target}, {why}; the earlier version is now {aside}"
+        ))
+    }
+
+    /// Prepares `target` for a stream that the queue has written to `draft`, or will write in place.
+    /// Returns a note if it has kept the existing file.
+    pub(crate) fn make_room(
+        self,
+        draft: Option<&Path>,
+        target: &Path,
+    ) -> io::Result<Option<String>> {
+        let Some((Placement::SetAside, why)) = self.examine(draft, target, None) else {
+            return Ok(None);
+        };
+        match self.set_aside(target, why, draft.is_none()) {
+            // Another job of the array has set it aside meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            // A log may be the only file that its user can write in a directory.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied && draft.is_none() => {
+                let target = target.display();
+                Ok(Some(format!(
+                    "it replaces {target}, {why}, and cannot keep a copy: {error}"
+                )))
+            }
+            kept => kept.map(|note| Some(format!("it {note}"))),
+        }
+    }
+
+    /// Marks a complete stream, so that a later job can tell whether it was edited.
+    pub(crate) fn mark(self, stream: &Path) {
+        if self.keeps_edits {
+            mark_result(stream, &stream_origin(self.has_failed));
+        }
+    }
 }
 
 /// The state of one download of several jobs, oldest first.
@@ -129,19 +216,9 @@ impl NewerFiles {
         target: &Path,
     ) -> io::Result<()> {
         let (key, name) = (job.key, target.display());
-        let existing = target.metadata().ok().and_then(|metadata| {
-            let origin = job.keeps_edits.then(|| result_origin(target)).flatten();
-            Some(ExistingFile {
-                modified: metadata.modified().ok()?,
-                is_contained: metadata.len() == 0
-                    || origin.is_some() && starts_with(draft.path(), target),
-                is_edited: job.keeps_edits && origin.is_none(),
-                is_from_failure: origin == Some(stream_origin(true)),
-                margin: self.margin.filter(|_| !self.written.contains(target)),
-            })
-        });
-        let is_equal = || has_same_contents(draft.path(), target).unwrap_or(false);
-        let placement = existing.map_or(Placement::Replace, |it| job.placement(it, is_equal));
+        let margin = self.margin.filter(|_| !self.written.contains(target));
+        let examined = job.examine(Some(draft.path()), target, margin);
+        let (placement, why) = examined.unwrap_or((Placement::Replace, ""));
         // The next download compares this time with its own job's.
         let mut time = job.ended;
         match placement {
@@ -156,28 +233,14 @@ impl NewerFiles {
                 ));
             }
             Placement::SetAside => {
-                let aside = reserve_name(target, &format!("before-{key}"))?;
-                fs::rename(target, &aside)?;
-                let why = match (job.has_failed, existing.is_some_and(|it| it.is_edited)) {
-                    (true, _) => "although it has failed",
-                    (_, true) => "which is not a job's unedited output",
-                    _ if job.keeps_edits => {
-                        "which is the output of its earlier run or of another job"
-                    }
-                    _ => "which you or another job wrote after its submission",
-                };
-                self.note(format!(
-                    "job {key} replaces {name}, {why}; the earlier version is now {}",
-                    aside.display()
-                ));
+                let note = job.set_aside(target, why, false)?;
+                self.note(format!("job {key} {note}"));
             }
         }
         if matches!(placement, Placement::Replace | Placement::SetAside) {
             self.written.insert(target.to_owned());
         }
-        if job.keeps_edits {
-            mark_result(draft.path(), &stream_origin(job.has_failed));
-        }
+        job.mark(draft.path());
         let now = UNIX_EPOCH + Duration::from_nanos(runtime::now().as_nanos());
         if let Some(time) = time.filter(|it| *it < now) {
             // Not every network file system can set it.
@@ -249,34 +312,8 @@ fn reserve_name(path: &Path, tag: &str) -> io::Result<PathBuf> {
     }
 }
 
-/// The same rule for a stream that the queue writes itself. Keeps `target` under another name, and
-/// returns a note, if the user or another job has written it since the submission.
-pub(crate) fn keep_newer_stream(
-    draft: &Path,
-    target: &Path,
-    job: ResultsArchive,
-) -> io::Result<Option<String>> {
-    // The jobs of an array or a schedule have one submission, and replace each other's streams.
-    let origin = ResultOrigin::new("stream".to_owned(), job.submitted_ns);
-    mark_result(draft, &origin);
-    let submitted = UNIX_EPOCH + Duration::from_nanos(job.submitted_ns);
-    let is_kept = target
-        .metadata()
-        .and_then(|it| it.modified())
-        .is_ok_and(|it| it > submitted)
-        && !starts_with(draft, target)
-        && result_origin(draft).is_some()
-        && result_origin(target).as_ref() != Some(&origin);
-    if !is_kept {
-        return Ok(None);
-    }
-    let aside = reserve_name(target, &format!("before-{}", job.job))?;
-    fs::rename(target, &aside)?;
-    Ok(Some(format!(
-        "it replaces {}, which you or another job wrote after its submission; the earlier version is now {}",
-        target.display(),
-        aside.display()
-    )))
+fn can_have_mark(path: &Path) -> bool {
+    rustix::fs::getxattr(path, "user.allot", &mut [0; 0][..]) != Err(rustix::io::Errno::NOTSUP)
 }
 
 /// Whether `file` starts with all bytes of the regular file `start`.

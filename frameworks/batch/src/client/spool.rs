@@ -226,9 +226,7 @@ fn write_chunk(
             File::open(path.with_file_name(""))?,
         );
         drop(draft);
-        return archive
-            .unpack(file, &root, Vec::new())
-            .map_err(io::Error::other);
+        return archive.unpack(file, &root).map_err(io::Error::other);
     }
     newer.place(job, draft, &target)
 }

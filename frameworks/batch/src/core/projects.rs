@@ -44,17 +44,22 @@ pub(super) fn results_file(
     })
 }
 
-/// The transfer of an archive of results. A `submitted_ns` of 0 stands for the queue's time.
+/// A `submitted_ns` of 0 stands for the queue's time.
+pub(super) fn submission_time(cluster: &JobCluster, submitted_ns: u64) -> u64 {
+    match submitted_ns {
+        0 => cluster.submitted.as_nanos(),
+        time => time,
+    }
+}
+
+/// The transfer of an archive of results.
 pub(super) fn archive_file(
     job: JobKey,
     cluster: &JobCluster,
     directory: &str,
     submitted_ns: u64,
 ) -> TransferFile {
-    let submitted_ns = match submitted_ns {
-        0 => cluster.submitted.as_nanos(),
-        time => time,
-    };
+    let submitted_ns = submission_time(cluster, submitted_ns);
     let name = ResultsArchive { job, submitted_ns }.name();
     TransferFile {
         name: RESULTS_FILE.to_owned(),

@@ -13,9 +13,10 @@ use allotment_types::Timestamp;
 
 use super::event_log::JobLogEvent;
 use super::job::{BatchJob, JobKey, KeptOutput};
-use super::lifecycle::JobEnd;
+use super::lifecycle::{JobEnd, is_success};
 use super::projects::returns_project;
 use super::{OutputTransfer, QueueCore, QueueEffect};
+use crate::internal::project::{self, CommandStreams};
 use crate::summary::JobPhase;
 
 /// What remains to be done for a command's run that has ended.
@@ -32,8 +33,7 @@ impl QueueCore {
     pub(super) fn has_project_results(&self, key: JobKey) -> bool {
         let job_and_cluster = self.jobs.get(&key).zip(self.clusters.get(&key.cluster));
         job_and_cluster.is_some_and(|(job, cluster)| {
-            crate::internal::project::is_in(&cluster.template)
-                && returns_project(cluster, &job.spec(key, cluster))
+            project::is_in(&cluster.template) && returns_project(cluster, &job.spec(key, cluster))
         })
     }
 
@@ -46,6 +46,35 @@ impl QueueCore {
     /// Whether a job with a project has run, so that it may have files.
     pub(crate) fn may_have_project_files(&self, key: JobKey) -> bool {
         self.jobs.get(&key).is_some_and(|it| it.starts > 0) && self.has_project_results(key)
+    }
+
+    /// Whether a job runs without a project, so that its removal gives up its files.
+    pub(crate) fn loses_files_on_removal(&self, key: JobKey) -> bool {
+        let job = self.jobs.get(&key).filter(|it| it.stall.is_none());
+        job.and_then(BatchJob::running)
+            .is_some_and(|it| it.run.started.is_some())
+            && self.has_results(key)
+            && !self.has_project_results(key)
+    }
+
+    /// Describes a command whose run has ended to the process that writes its streams.
+    pub(crate) fn command_streams(&self, key: JobKey) -> Option<CommandStreams> {
+        let job = self.jobs.get(&key).filter(|_| self.has_results(key))?;
+        let (cluster, running) = (self.clusters.get(&key.cluster)?, job.running()?);
+        let spec = job.spec_of_run(key, cluster);
+        let submitted_ns = match &spec.delivery {
+            Some(delivery) => delivery.submitted_ns(),
+            None => project::of(&cluster.template)?.submitted_ns,
+        };
+        let has_failed = (running.ending.as_ref())
+            .is_some_and(|it| it.has_timed_out || !is_success(&spec, it.exit));
+        Some(CommandStreams {
+            cluster: key.cluster,
+            proc: key.proc,
+            submitted_ns: super::projects::submission_time(cluster, submitted_ns),
+            has_failed: has_failed || running.eviction.is_some(),
+            directory: spec.initial_dir().to_owned(),
+        })
     }
 
     /// Starts the transfers of a run that has ended, and returns whether it has any.

@@ -16,6 +16,7 @@ use super::submit_files::output::OutputWriter;
 use super::transfer::{TransferManifest, run_blocking};
 use crate::internal::core::checkpoints::FILES;
 use crate::internal::core::{OutputTransfer, OutputTransferError, TransferFile};
+use crate::internal::project::CommandStreams;
 
 const MANIFEST: &str = "manifest";
 
@@ -139,7 +140,7 @@ fn read_manifests(directory: &str) -> io::Result<Vec<(PathBuf, KeptManifest)>> {
 pub(super) async fn deliver(
     request: &OutputTransfer,
     directory: String,
-    host: &FileHost,
+    (host, command): (&FileHost, Option<CommandStreams>),
 ) -> Result<(), FileError> {
     let manifests = run_blocking(move || {
         read_manifests(&directory)
@@ -147,7 +148,7 @@ pub(super) async fn deliver(
     });
     let mut problems = Vec::new();
     for (path, manifest) in manifests.await.map_err(FileError::Output)? {
-        let mut output = OutputWriter::new(host, request);
+        let mut output = OutputWriter::new(host, request, command.clone());
         for remapped in &manifest.remapped {
             output
                 .push(OutputStep::CreateParents(remapped.into()))

@@ -14,10 +14,10 @@ use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
 use allotment_proto::internal::allot::JobUser;
 use rustix::fs::OFlags;
 
-use crate::internal::client::newer_files::keep_newer_stream;
+use crate::internal::client::newer_files::FetchedJob;
 use crate::internal::core::spool::JobFileAccess;
 use crate::internal::core::{OutputTransferError, TransferFile};
-use crate::internal::project::ResultsArchive;
+use crate::internal::project::{CommandStreams, ResultsArchive, leave_notes};
 use crate::owner::{self, act_as};
 
 /// The files of one run.
@@ -30,6 +30,8 @@ pub(crate) struct OutputFiles {
     written: Vec<PendingOutputFile>,
     /// The directories that were created, with their final permissions.
     directories: Vec<(String, u32)>,
+    /// `None` for a job of HTCondor or Slurm, whose streams replace any file.
+    command: Option<CommandStreams>,
 }
 
 /// A temporary file that is not yet renamed to its destination. It is deleted on drop.
@@ -43,18 +45,14 @@ struct PendingOutputFile {
 
 impl PendingOutputFile {
     /// Delivers the results of a project, instead of their archive.
-    fn unpack(
-        &self,
-        archive: ResultsArchive,
-        notes: Vec<String>,
-    ) -> Result<(), OutputTransferError> {
+    fn unpack(&self, archive: ResultsArchive) -> Result<(), OutputTransferError> {
         let (user, root) = (
             self.user.as_ref(),
             Path::new(&self.file.to).with_file_name(""),
         );
         let unpacked = owner::read(user, &self.path).and_then(|file| {
             let directory = owner::open(user, &root, OFlags::DIRECTORY)?;
-            act_as(user, || Ok(archive.unpack(file, &directory, notes)))
+            act_as(user, || Ok(archive.unpack(file, &directory)))
         });
         let unpacked = unpacked.map_err(|error| write_error(&self.file, &error))?;
         unpacked.map_err(|failed| {
@@ -85,7 +83,62 @@ impl OutputFiles {
             current_file: None,
             written: Vec::new(),
             directories: Vec::new(),
+            command: None,
         }
+    }
+
+    pub(crate) fn of_command(self, command: Option<CommandStreams>) -> Self {
+        Self { command, ..self }
+    }
+
+    /// The job, if `file` is a stream of a command among its user's files.
+    fn command_of(&self, file: &TransferFile) -> Option<FetchedJob> {
+        let is_stream = file.standard
+            && !self.access.is_in_spool(&file.to)
+            && ResultsArchive::at(file.to.as_ref()).is_none();
+        self.command.as_ref().filter(|_| is_stream).map(Into::into)
+    }
+
+    /// Keeps the file at `target`, with a note, unless a stream may replace it. The caller acts as its user.
+    fn make_room(
+        &self,
+        file: &TransferFile,
+        draft: Option<&Path>,
+        target: &Path,
+    ) -> io::Result<()> {
+        if let Some((job, command)) = self.command_of(file).zip(self.command.as_ref())
+            && let Some(note) = job.make_room(draft, target)?
+            && let Ok(root) = owner::open(None, command.directory.as_ref(), OFlags::DIRECTORY)
+        {
+            leave_notes(&root, command.job(), &[note]);
+        }
+        Ok(())
+    }
+
+    /// Creates an empty file or truncates the existing one. It needs a temporary file only if the
+    /// existing one is in the spool, or may have to be kept.
+    pub(crate) fn make_empty(&self, file: &TransferFile) -> Result<(), OutputTransferError> {
+        let (access, path) = (&self.access, Path::new(&file.to));
+        let may_be_kept = || {
+            let existing = act_as(access.user_for(&file.to), || path.metadata());
+            existing.is_ok_and(|it| it.len() > 0)
+        };
+        if !file.append
+            && (access.is_in_spool(&file.to) && path.exists()
+                || self.command_of(file).is_some() && may_be_kept())
+        {
+            let mut output = Self::new(&self.tag, access.clone()).of_command(self.command.clone());
+            return output.start_file(file).and_then(|()| output.commit());
+        }
+        let flags = OFlags::WRONLY
+            | OFlags::CREATE
+            | if file.append {
+                OFlags::APPEND
+            } else {
+                OFlags::TRUNC
+            };
+        let opened = access_path(access, &file.to, || owner::open(None, path, flags));
+        opened.map(drop).map_err(|error| write_error(file, &error))
     }
 
     /// Creates a destination directory unless it exists.
@@ -176,24 +229,15 @@ impl OutputFiles {
     /// Syncs the last file and renames all files to their destinations.
     pub(crate) fn commit(mut self) -> Result<(), OutputTransferError> {
         self.finish_file()?;
-        let (mut touched, mut notes) = (BTreeMap::new(), Vec::new());
-        let archive_of = |it: &PendingOutputFile| {
-            ResultsArchive::at(it.file.to.as_ref())
-                .filter(|_| !self.access.is_in_spool(&it.file.to))
-        };
-        let results = self.written.iter().find_map(archive_of);
+        let mut touched = BTreeMap::new();
         for pending in &self.written {
-            if let Some(archive) = archive_of(pending) {
-                pending.unpack(archive, std::mem::take(&mut notes))?;
+            let archive = ResultsArchive::at(pending.file.to.as_ref());
+            if let Some(archive) = archive.filter(|_| !self.access.is_in_spool(&pending.file.to)) {
+                pending.unpack(archive)?;
                 continue;
             }
-            if let Some(job) = results.filter(|_| pending.file.standard) {
-                let kept = act_as(pending.user.as_ref(), || {
-                    keep_newer_stream(&pending.path, &pending.destination, job)
-                });
-                notes.extend(kept.map_err(|error| write_error(&pending.file, &error))?);
-            }
             act_as(pending.user.as_ref(), || {
+                self.make_room(&pending.file, Some(&pending.path), &pending.destination)?;
                 fs::rename(&pending.path, &pending.destination)
             })
             .map_err(|error| write_error(&pending.file, &error))?;
@@ -230,6 +274,14 @@ impl OutputFiles {
             }),
             None => Ok(()),
         };
+        if let Some(job) = self.command_of(&file) {
+            let draft = self.written.last().filter(|it| it.file.to == file.to);
+            let path = draft.map_or(Path::new(&file.to), |it| &it.path);
+            let _unmarked = act_as(self.access.user_for(&file.to), || {
+                job.mark(path);
+                Ok(())
+            });
+        }
         // A network file system reports a lack of space only here.
         let done = done.and_then(|()| handle.sync_all());
         match done {
@@ -276,6 +328,7 @@ impl OutputFiles {
             }
         }
         // Devices, pipes, and files with other hard links or owners are written in place.
+        self.make_room(file, None, &destination)?;
         let handle = owner::open(None, &destination, OFlags::WRONLY | OFlags::TRUNC)?;
         // A pipe has a reader by now, which may be slow, so switch to blocking writes.
         rustix::fs::fcntl_setfl(&handle, OFlags::empty())?;
@@ -323,29 +376,6 @@ fn resolve_symlinks(path: &Path) -> PathBuf {
         }
     }
     path
-}
-
-/// Creates an empty file or truncates the existing one. Outside the spool it needs no temporary
-/// file, because no data can be lost.
-pub(crate) fn make_empty(
-    file: &TransferFile,
-    access: &JobFileAccess,
-) -> Result<(), OutputTransferError> {
-    if !file.append && access.is_in_spool(&file.to) && Path::new(&file.to).exists() {
-        let mut output = OutputFiles::new("empty", access.clone());
-        return output.start_file(file).and_then(|()| output.commit());
-    }
-    let flags = OFlags::WRONLY
-        | OFlags::CREATE
-        | if file.append {
-            OFlags::APPEND
-        } else {
-            OFlags::TRUNC
-        };
-    let opened = access_path(access, &file.to, || {
-        owner::open(None, file.to.as_ref(), flags)
-    });
-    opened.map(drop).map_err(|error| write_error(file, &error))
 }
 
 /// Runs `work` on a path as the appropriate user. Inside the spool it first creates the parent

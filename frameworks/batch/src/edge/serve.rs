@@ -187,7 +187,7 @@ impl QueueServer {
         request.selection = selection.clone();
         let discards = is_removal && request.discard_output() && selection != Default::default();
         if is_removal && !discards {
-            notes.extend(self.removal_note(&selection).await?);
+            notes.extend(self.removal_notes(&selection).await?);
         }
         let mut answer = self
             .change_jobs(QueueRequest::Act {

@@ -23,7 +23,7 @@ use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::kept_output::{self, KeptManifest};
-use super::output_files::{OutputFiles, make_empty};
+use super::output_files::OutputFiles;
 use super::spool_space::{SpoolSpace, on_disk};
 use super::submit_files::FileHost;
 use super::submit_files::links::ReplicaLinks;
@@ -144,17 +144,31 @@ impl OutputTransfers {
                 _ => None,
             });
             let spooled: Vec<String> = spooled.collect();
-            let create_empty_files = |request: OutputTransfer| {
-                let mut files = request.files.iter();
-                let outcome = files.try_for_each(|file| make_empty(file, &request.access));
+            let create_empty_files = |(request, command): (OutputTransfer, _)| {
                 let task = request.task;
+                let output = OutputFiles::new(task.as_str(), request.access).of_command(command);
+                let outcome = request
+                    .files
+                    .iter()
+                    .try_for_each(|it| output.make_empty(it));
                 QueueInput::Transferred { task, outcome }
             };
-            let created = tokio::task::spawn_blocking(move || {
-                local.into_iter().map(create_empty_files).collect()
-            });
             let (core, directory) = (self.core.clone(), self.space.directory.clone());
             self.tasks.spawn(async move {
+                let jobs = Vec::from_iter(local.iter().map(|it| it.job));
+                let commands = core.peek(move |core| {
+                    Vec::from_iter(jobs.iter().map(|it| core.command_streams(*it)))
+                });
+                let Ok(commands) = commands.await else {
+                    return;
+                };
+                let created = tokio::task::spawn_blocking(move || {
+                    local
+                        .into_iter()
+                        .zip(commands)
+                        .map(create_empty_files)
+                        .collect()
+                });
                 let results: Vec<_> = created.await.unwrap_or_default();
                 let has_failed = |it: &QueueInput| {
                     matches!(
@@ -368,14 +382,21 @@ async fn transfer(
     core: &Handle<QueueCore>,
     host: Option<&FileHost>,
 ) -> Result<TransferEnd, TransferAttemptError> {
+    let job = request.job;
+    let command = match &request.route {
+        OutputRoute::Spool(_) => None,
+        OutputRoute::Direct if !request.files.iter().any(|it| it.standard) => None,
+        _ => (core.peek(move |core| core.command_streams(job)).await)
+            .map_err(|_| TransferAttemptError::Disconnected)?,
+    };
     if let OutputRoute::Deliver(directory) = &request.route {
         let host = host.ok_or(TransferAttemptError::Disconnected)?;
         let (checked, spool) = (request.clone(), spool.clone());
         run_blocking(move || spool.check(&checked, &[])).await?;
-        kept_output::deliver(request, directory.clone(), host).await?;
+        kept_output::deliver(request, directory.clone(), (host, command)).await?;
         return Ok(TransferEnd::Written);
     }
-    let mut output = OutputWriter::new(host.unwrap_or(&FileHost::Leader), request);
+    let mut output = OutputWriter::new(host.unwrap_or(&FileHost::Leader), request, command);
     if host.is_some() && has_only_empty_files(request) {
         for file in &request.files {
             output.push(OutputStep::MakeEmpty(file.clone())).await?;

@@ -32,23 +32,34 @@ fn selected(
 }
 
 impl QueueServer {
-    /// The note on a removal that is about to leave files for their user.
-    pub(super) async fn removal_note(
+    /// The notes on the files of jobs that are about to be removed.
+    pub(super) async fn removal_notes(
         &self,
         selection: &JobSelection,
-    ) -> Result<Option<String>, Status> {
+    ) -> Result<Vec<String>, Status> {
         let selection = selection.clone();
         let jobs = self.inspect(move |core| {
-            selected(core, &selection, |key| core.may_have_project_files(key))
+            (
+                selected(core, &selection, |key| core.may_have_project_files(key)),
+                selected(core, &selection, |key| core.loses_files_on_removal(key)),
+            )
         });
-        let jobs = jobs.await?;
-        Ok(jobs.first().map(|first| {
+        let (returning, losing) = jobs.await?;
+        let returned = returning.first().map(|first| {
             format!(
                 "the files of {} job(s) come back once they have stopped; `allot job wait {}` waits for that",
-                jobs.len(),
+                returning.len(),
                 first.cluster
             )
-        }))
+        });
+        let lost = losing.first().map(|first| {
+            format!(
+                "the files of {} running job(s) do not come back, because they have no project; \
+                 `allot job logs {first}` prints the output, and a job with `--project .` returns both",
+                losing.len()
+            )
+        });
+        Ok(returned.into_iter().chain(lost).collect())
     }
 
     /// Completes a removal with `discard_output`: it waits for no run, and keeps no files.

@@ -13,12 +13,13 @@ use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use crate::edge::output_files::{OutputFiles, make_empty};
+use crate::edge::output_files::OutputFiles;
 use crate::edge::output_paths;
 use crate::edge::spool::ServedInput;
 use crate::file_chunks::CHUNK_BYTES_MAX;
 use crate::internal::core::spool::JobFileAccess;
 use crate::internal::core::{OutputTransferError, TransferFile};
+use crate::internal::project::CommandStreams;
 use crate::internal::store::logs::{ForwardedText, write_forwarded};
 use crate::owner;
 
@@ -33,6 +34,8 @@ pub(in crate::edge) enum FileOperation {
     WriteOutput {
         task: String,
         steps: Vec<OutputStep>,
+        #[serde(default)]
+        command: Option<CommandStreams>,
     },
     /// Appends to an event log, durably.
     WriteEvents {
@@ -130,8 +133,12 @@ impl OpenFiles {
                 cluster.template.user = user.cloned();
                 output_paths::check(&cluster).map_err(io::Error::other)?;
             }
-            FileOperation::WriteOutput { task, steps } => {
-                (self.write_output(&task, steps, data)).map_err(FileError::Output)?;
+            FileOperation::WriteOutput {
+                task,
+                steps,
+                command,
+            } => {
+                (self.write_output((&task, command), steps, data)).map_err(FileError::Output)?;
             }
             FileOperation::WriteEvents { path, texts } => write_forwarded(user, &path, texts)?,
             FileOperation::Write(request) => write(user, &request, &data)?,
@@ -161,17 +168,18 @@ impl OpenFiles {
 
     fn write_output(
         &mut self,
-        task: &str,
+        (task, command): (&str, Option<CommandStreams>),
         steps: Vec<OutputStep>,
         mut data: Bytes,
     ) -> Result<(), OutputTransferError> {
         let started = self.output.take();
-        let mut output = started.unwrap_or_else(|| OutputFiles::new(task, self.access.clone()));
+        let mut output = started
+            .unwrap_or_else(|| OutputFiles::new(task, self.access.clone()).of_command(command));
         for step in steps {
             match step {
                 OutputStep::CreateParents(file) => output.create_parents(&file)?,
                 OutputStep::CreateDirectory(directory) => output.create_directory(&directory)?,
-                OutputStep::MakeEmpty(file) => make_empty(&file, &self.access)?,
+                OutputStep::MakeEmpty(file) => output.make_empty(&file)?,
                 OutputStep::StartFile(file) => output.start_file(&file)?,
                 OutputStep::Write(len) => output.write(&data.split_to(len.min(data.len())))?,
                 OutputStep::AppendSpooled(path) => output.append_spooled(&path)?,

@@ -7,6 +7,7 @@ use super::operations::{FileError, FileOperation, OutputStep};
 use super::{FileHost, FileSession};
 use crate::file_chunks::CHUNK_BYTES_MAX;
 use crate::internal::core::{OutputTransfer, OutputTransferError};
+use crate::internal::project::CommandStreams;
 
 /// The most steps in a batch. With the longest paths, they take about as much room as its data.
 const STEPS_MAX: usize = 128;
@@ -15,15 +16,21 @@ const STEPS_MAX: usize = 128;
 pub(in crate::edge) struct OutputWriter {
     session: FileSession,
     task: String,
+    command: Option<CommandStreams>,
     steps: Vec<OutputStep>,
     data: Vec<u8>,
 }
 
 impl OutputWriter {
-    pub(in crate::edge) fn new(host: &FileHost, request: &OutputTransfer) -> Self {
+    pub(in crate::edge) fn new(
+        host: &FileHost,
+        request: &OutputTransfer,
+        command: Option<CommandStreams>,
+    ) -> Self {
         Self {
             session: host.open(request.access.clone()),
             task: request.task.to_string(),
+            command,
             steps: Vec::new(),
             data: Vec::new(),
         }
@@ -36,10 +43,13 @@ impl OutputWriter {
         if is_last || self.steps.len() >= STEPS_MAX || self.data.len() >= CHUNK_BYTES_MAX {
             let (task, steps) = (self.task.clone(), std::mem::take(&mut self.steps));
             let data = std::mem::take(&mut self.data).into();
-            (self
-                .session
-                .call(FileOperation::WriteOutput { task, steps }, data))
-            .await?;
+            let command = self.command.clone();
+            let operation = FileOperation::WriteOutput {
+                task,
+                steps,
+                command,
+            };
+            self.session.call(operation, data).await?;
         }
         Ok(())
     }
