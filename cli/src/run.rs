@@ -36,6 +36,7 @@ use crate::exit::{self, CliError};
 use crate::output::{self, LaunchProgress, status_line as note};
 use crate::queue::pending_runs::PendingRun;
 use crate::queue::project::{self, SentProject};
+use crate::signals::{HUNG_UP, Hangups};
 use crate::workload::WorkloadFlags;
 use streams::OutputCopier;
 use terminal::TerminalAttachment;
@@ -220,6 +221,7 @@ async fn try_run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<u8> {
 struct RunSignals {
     interrupt: Signal,
     terminate: Signal,
+    hangups: Hangups,
 }
 
 impl RunSignals {
@@ -227,6 +229,7 @@ impl RunSignals {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
+            hangups: Hangups::listen()?,
         })
     }
 
@@ -235,6 +238,7 @@ impl RunSignals {
         tokio::select! {
             _ = self.interrupt.recv() => INTERRUPTED,
             _ = self.terminate.recv() => TERMINATED,
+            () = self.hangups.next() => HUNG_UP,
         }
     }
 }
@@ -316,7 +320,8 @@ impl RunSession<'_> {
                     self.explain().await;
                     notice = Instant::now() + NOTICE_INTERVAL;
                 }
-                error = failed(self.streams.as_mut()) => {
+                // After a hangup the output has no reader, but the files can still come back.
+                error = failed(self.streams.as_mut()), if self.signalled != Some(HUNG_UP) => {
                     self.streams = None;
                     return self.abort_on_output_error(error).await;
                 }
@@ -409,6 +414,13 @@ impl RunSession<'_> {
     }
 
     async fn on_signal(&mut self, code: u8) -> anyhow::Result<()> {
+        // A closed terminal and its shell each send one.
+        if code == HUNG_UP && self.signalled.is_some() {
+            return Ok(());
+        }
+        if code == HUNG_UP {
+            output::note("SIGHUP stops the command; `nohup` or `allot job run` would let it go on");
+        }
         let grace = match self.signalled {
             None => KILL_GRACE,
             Some(_) => Duration::ZERO,

@@ -122,6 +122,7 @@ pub(super) async fn create(
     job: CommandJob,
     dry_run: bool,
 ) -> anyhow::Result<ExitCode> {
+    let has_project = !job.uris.is_empty();
     let definition = ScheduleDefinition {
         expression: flags.schedule.unwrap_or_default(),
         time_zone: flags.time_zone,
@@ -160,6 +161,11 @@ pub(super) async fn create(
         Some(json!(definition.with_origin())),
     )
     .await?;
+    if has_project {
+        output::note(
+            "every run gets the files as they are now, without later edits or the results of earlier runs; to update them, repeat this command",
+        );
+    }
     report(ctx, &view, &with_next_run("is set", &view))
 }
 

@@ -135,6 +135,43 @@ class Commands(Cluster):
         self.assertEqual(printed, "new old\n", said)
         self.assertIn("lack those of its failed runs", said)
 
+    def test_a_stream_replaces_only_the_unedited_stream_of_an_earlier_job(self):
+        # The queue writes the files of the second directory itself.
+        places = [self.top, Path(tempfile.mkdtemp(dir=self.work), "study")]
+        cases = itertools.product(places, ["--project .", "--no-project"], [":", "ln ../out ../link"], ["result", ""])
+        for n, (place, flags, link, words) in enumerate(cases):
+            with self.subTest(place=place, flags=flags, link=link, words=words):
+                run = f"allot job run --cpus 0.1 {flags} --stdout ../out"
+                printed, said = self.sh(f"""mkdir -p {place}; cd {place}; rm -f ../out* ../link; touch ../out; {link}
+                    for word in first second; do {run} --wait -- echo $word >&2; done; cat ../out*
+                    id=$(submit {flags} --stdout ../out -- sh -c 'echo >&2 ready; until test -e $0; do sleep 0.1; done; printf "{words}"' $WORK/go{n})
+                    soon "allot logs $id 2>&1 | grep ready"; echo edit >> ../out; touch $WORK/go{n}; allot job wait $id >&2; cat ../out.* ../out""")
+                self.assertEqual(printed, f"second\nsecond\nedit\n{words}", said)
+                self.assertEqual(said.count("the earlier version is now"), 1, said)
+
+    def test_a_job_without_a_project_names_the_files_that_its_removal_or_a_hold_gives_up(self):
+        start = """id=$(submit -- sh -c 'echo ready; test -e $0 || sleep 600' $WORK/again); soon "allot logs $id | grep ready" """
+        printed, said = self.sh(f"{start}; allot job rm $id >&2; allot job logs $id")
+        self.assertEqual(printed, "ready\n")
+        self.assertIn("do not come back, because they have no project", said)
+        _, said = self.sh(f"""{start}; allot job hold $id; soon "! allot task list | grep -F $id.0"; touch $WORK/again
+            allot job release $id; allot job wait $id""")
+        self.assertIn("started again without the files and the output of 1 run(s)", said)
+
+    def test_a_hangup_stops_a_run_or_a_map_like_an_interrupt_unless_it_is_ignored(self):
+        self.write("go.sh", f"trap 'echo saved > out; exit' TERM; touch {self.work}/began$1; until test -e {self.work}/end$1; do sleep 0.1; done; echo done > out")
+        hang_up = 'soon "test -e $WORK/began{0}"; kill -HUP $!; {1}; wait $! || echo $?; cat out || :; rm -f out'
+        self.assertEqual(self.sh("env --default-signal=HUP allot run -- sh go.sh 1 & " + hang_up.format(1, ":"))[0], "129\nsaved\n")
+        printed, said = self.sh("env --default-signal=HUP allot map sh go.sh ::: 2 & " + hang_up.format(2, ":"))
+        self.assertEqual((printed, "unfinished commands do not come back" in said), ("129\n", True), said)
+        for n, command in [(3, "run -- sh go.sh"), (4, "map sh go.sh :::")]:
+            self.assertEqual(self.sh(f"nohup allot {command} {n} & " + hang_up.format(n, f"sleep 1; touch $WORK/end{n}"))[0], "done\n")
+
+    def test_a_halted_map_and_a_schedule_say_which_files_they_lack(self):
+        self.write("go.sh", "test $1 = wait || exit 1; sleep 600")
+        self.assertIn("unfinished commands do not come back", self.sh("! allot map -j 2 --cpus 0.1 --halt now,fail=1 sh go.sh ::: fail wait")[1])
+        self.assertIn("every run gets the files as they are now", self.sh("allot job run --schedule @yearly -- sh go.sh")[1])
+
     def test_a_script_hears_of_an_ignored_match_and_of_git_but_not_of_its_own_files(self):
         self.write(".gitignore", "*.csv\n*.tmp\n")
         self.sh("git init -q; touch b.csv; mkdir src notes ../notes")
@@ -655,6 +692,21 @@ class Executor(Cluster):
     def python(self, text):
         self.write("main.py", "from allotment import Executor\nfrom pathlib import Path\nimport os\n" + textwrap.dedent(text))
         return self.sh("$PYTHON main.py")
+
+    def test_the_user_hears_of_the_files_of_a_killed_call_and_of_a_killed_program(self):
+        self.write("main.py", """
+            import os, signal, time
+            from allotment import Executor
+            pool = Executor(1, cpus=0.1, mem=128, retries=0)
+            print(type(pool.submit(lambda: len(b"x" * (400 << 20))).exception()).__name__, flush=True)
+            pool.submit(time.sleep, 600)
+            os.kill(os.getpid(), signal.SIGTERM)
+            """)
+        printed, said = self.sh("! $PYTHON main.py")
+        self.assertNotEqual(printed, "NoneType\n")
+        self.assertIn("the files of unfinished calls may be incomplete", said)
+        self.assertIn("the program was killed, so its workers stop", said)
+        self.assertNotIn("killed", self.python("Executor(1, cpus=0.1, mem=128).submit(int)")[1])
 
     def test_a_protected_file_that_comes_later_is_named(self):
         _, said = self.python("""

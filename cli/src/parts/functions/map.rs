@@ -109,7 +109,7 @@ async fn drive(
     (inputs, finished): (MapInputs, FinishedItems),
     mut results: MapResults,
 ) -> anyhow::Result<ExitCode> {
-    let interrupted = signals::shutdown_requested()?;
+    let (interrupted, mut hangups) = (signals::shutdown_requested()?, signals::Hangups::listen()?);
     let ((sender, mut done), (stop, stopped)) = (oneshot::channel(), oneshot::channel::<()>());
     let credentials = Credentials::of_process()?;
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -131,16 +131,18 @@ async fn drive(
         });
         let _given_up = sender.send(results.finish(end));
     });
-    tokio::select! {
+    let code = tokio::select! {
         ended = &mut done => return ended?.map_err(classified),
-        () = interrupted => drop(stop),
-    }
+        () = interrupted => INTERRUPTED,
+        () = hangups.next() => signals::HUNG_UP,
+    };
+    drop(stop);
     let again = signals::shutdown_requested()?;
     tokio::select! {
         _ = tokio::time::timeout(PRINT_TIMEOUT, done) => {}
         () = again => {}
     }
-    Ok(ExitCode::from(INTERRUPTED))
+    Ok(ExitCode::from(code))
 }
 
 /// Runs the command.

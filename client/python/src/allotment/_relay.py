@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import json
 import os
@@ -35,6 +36,14 @@ def program() -> str:
         return find_program()
     except CommandError as error:
         raise ClusterError(str(error)) from None
+
+
+def _standard_error() -> int:
+    """Where the relay says that this process was killed. If that was closed, another file may have its number."""
+    with contextlib.suppress(OSError):
+        if os.get_inheritable(2):
+            return 2
+    return subprocess.DEVNULL
 
 
 class ChildProcess:
@@ -99,7 +108,7 @@ class Relay(ChildProcess):
         for name, values in flags.items():
             command += [f"--{name}={it}" for it in (values if isinstance(values, list) else [values]) if it is not None]
         first = records.record(records.READY, json.dumps(settings).encode())
-        super().__init__(command, cluster.variables if cluster else None, subprocess.DEVNULL)
+        super().__init__(command, cluster.variables if cluster else None, _standard_error())
         self.cluster = cluster
         self._flags = flags
         self.link = records.RecordSocket(self.socket)

@@ -279,6 +279,7 @@ pub(super) async fn run(
     api: &FunctionsApi,
     args: ExecutorArgs,
 ) -> anyhow::Result<()> {
+    let caller_pid = std::os::unix::process::parent_id();
     let socket =
         std::os::unix::net::UnixStream::from(std::io::stdin().as_fd().try_clone_to_owned()?);
     socket
@@ -308,7 +309,7 @@ pub(super) async fn run(
         let live = LiveProject::new(
             &project.snapshot,
             project.named.clone(),
-            (std::os::unix::process::parent_id(), project.submitted_ns),
+            (caller_pid, project.submitted_ns),
         );
         result_files::share_project(&mut files, live, project.followed.clone());
     }
@@ -327,5 +328,11 @@ pub(super) async fn run(
         never = keep_stored(ctx, function.project.as_ref()) => match never {},
     };
     FunctionsApi::delete_temporary(ctx, &function.name).await;
+    // Python waits for this process unless it is killed. Standard output is its standard error.
+    if function.project.is_some() && std::os::unix::process::parent_id() != caller_pid {
+        let _unwritable = crate::output::line(
+            "allotment: the program was killed, so its workers stop, and the files of unfinished calls do not come back",
+        );
+    }
     ended
 }
