@@ -2,11 +2,12 @@
 //!
 //! - [`crate::inventory`]: the agents' volumes, joined with the frameworks' claims.
 //! - `export`, with its `hooks`, `series` for directories and `offline` for an agent that does not run.
-//! - `archive`: import and restore. `relocate`: move and remove.
+//! - `archive`: import and restore. `label`: which volume an archive has. `relocate`: move and remove.
 
 mod archive;
 mod export;
 mod hooks;
+mod label;
 mod offline;
 mod relocate;
 mod series;

@@ -1,5 +1,6 @@
 //! `allot volume import` and `restore`.
 
+use std::cell::OnceCell;
 use std::io::Read;
 use std::path::Path;
 
@@ -11,7 +12,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::relocate::notify_apps;
-use super::{VolumeSelector, report};
+use super::{VolumeSelector, label, report};
 use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::exit::usage;
@@ -50,12 +51,22 @@ pub(super) async fn import(
     replace: bool,
     to: Option<&str>,
 ) -> anyhow::Result<()> {
-    let chunks = read(file)?;
+    let source = OnceCell::new();
+    let chunks = read(file)?.inspect_ok(|it| _ = source.get_or_init(|| label::volume_of(it)));
+    let chunks = chunks.boxed_local();
+    let note_source = |id: &str| {
+        if let Some(Some(source)) = source.get().filter(|it| it.as_deref() != Some(id)) {
+            output::note(&format!(
+                "the archive was exported from another volume, {source}"
+            ));
+        }
+    };
     let all = VolumeInventory::gather(ctx, None, false).await?;
     let Some(to) = to else {
         let volume = all.select(selector)?;
         let (data, node) = (volume.files()?, all.node(&volume.agent_id).await?);
         node.import(data, replace, chunks).await?;
+        note_source(&volume.id);
         note_replaced(replace);
         return report(ctx, "imported", &[&volume.id], &volume.node);
     };
@@ -73,6 +84,7 @@ pub(super) async fn import(
     } else {
         recreate(ctx, (&all, selector), &node, replace, chunks).await?
     };
+    note_source(data.id());
     note_replaced(replace);
     report(ctx, "imported", &[data.id()], &node.agent.hostname)
 }

@@ -11,7 +11,7 @@ use futures_util::TryStreamExt as _;
 use serde_json::json;
 
 use super::hooks::ExportHooks;
-use super::{VolumeSelector, offline, series};
+use super::{VolumeSelector, label, offline, series};
 use crate::context::CliContext;
 use crate::exit::usage;
 use crate::inventory::node::AgentVolumeClient;
@@ -319,6 +319,9 @@ async fn save(
         }
         let mut chunks = taken?;
         after?;
+        for (volume, out) in &mut outputs {
+            out.append(&label::of_volume(&volume.id)?)?;
+        }
         while let Some(chunk) = chunks.try_next().await? {
             let (_, out) = outputs
                 .get_mut(chunk.index as usize)
@@ -330,6 +333,7 @@ async fn save(
     for (volume, mut out) in outputs {
         if !needs_snapshot {
             let mut chunks = node.export(volume.files()?).await?;
+            out.append(&label::of_volume(&volume.id)?)?;
             while let Some(chunk) = chunks.try_next().await? {
                 out.append(&chunk)?;
             }

@@ -62,6 +62,7 @@ pub(super) fn export(
         ))
         .into());
     };
+    out.write_all(&super::label::of_volume(id)?)?;
     rescue_volume(work_dir, directory, &mut BufWriter::new(out))?;
     Ok(id.clone())
 }

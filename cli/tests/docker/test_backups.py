@@ -96,6 +96,12 @@ def wait_for_text(name, path, text):
     host.wait_until(f"{text!r} in {name}", lambda: attempt("task", "exec", name, "--", "cat", path) == (0, text))
 
 
+def wait_for_failure(name, pattern):
+    """Returns the match in the explanation of an app."""
+    host.wait_until(f"{pattern!r} for {name}", lambda: re.search(pattern, attempt("why", name)[1]))
+    return re.search(pattern, attempt("why", name)[1])
+
+
 class Cluster(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
@@ -199,7 +205,7 @@ class Cluster(unittest.TestCase):
         allot("node", "rm", "three")
         host.wait_until("the loss", lambda: any(it["state"] == "missing" for it in volumes()))
         allot("app", "scale", "/blog/db", 1)
-        allot("volume", "import", "/blog/db", "blog.tar", "--to", "two")
+        self.assertNotIn("another volume", allot("volume", "import", "/blog/db", "blog.tar", "--to", "two"))
         wait_for_text("/blog/db", "/data/starts", "x\nx\nsaved\nx\n")
 
         # The lost node returns with its stale copy, and is the only one that takes work.
@@ -211,7 +217,7 @@ class Cluster(unittest.TestCase):
             wait_for_text("/news/db", "/data/starts", "x\nx\nsaved\nx\nx\n")
 
             # It goes to a volume on the other node, and comes back.
-            allot("volume", "import", "0/other", "blog.tar", "--to", "three")
+            self.assertIn("another volume, 0/shop_data", allot("volume", "import", "0/other", "blog.tar", "--to", "three"))
             for name, starts in [("other", "x\nx\nsaved\nx\n"), ("shop_data", "x\nx\nsaved\nx\nx\nx\n")]:
                 allot("app", "import", project("news", name=name), "--wait")
                 wait_for_text("/news/db", "/data/starts", starts)
@@ -244,6 +250,48 @@ class Cluster(unittest.TestCase):
         allot("app", "restart", "/wiki/db", "--force", "--wait")
         allot("volume", "export", "/wiki/db", "series", "--keep", 1)
         self.assertEqual(len(list(host.ROOT.glob("series/*/*.tar"))), 3)
+
+    def test_a_service_does_not_start_on_the_mount_point_of_its_disk(self):
+        path, away = DATA / "disk", DATA / "away"
+        path.mkdir()
+        away.mkdir()
+        host.run("mount", "-t", "tmpfs", "disk", str(away))
+        host.run("mount", "--bind", str(away), str(path))
+        allot("app", "import", project("logs", path), "--wait")
+        wait_for_text("/logs/db", "/data/starts", "x\n")
+        host.run("umount", "--lazy", str(path))
+        allot("app", "restart", "/logs/db")
+        wait_for_failure("/logs/db", f"no longer mounted at {path}")
+        host.run("mount", "--bind", str(away), str(path))
+        allot("app", "restart", "/logs/db", "--force", "--wait")
+        wait_for_text("/logs/db", "/data/starts", "x\nx\n")
+
+        allot("app", "rm", "/logs/db", "--wait")
+        host.run("umount", "--lazy", str(path))
+        allot("app", "import", "logs.yml")
+        Path(wait_for_failure("/logs/db", r"or delete (\S+) to start empty")[1]).unlink()
+        allot("app", "restart", "/logs/db", "--force", "--wait")
+        wait_for_text("/logs/db", "/data/starts", "x\n")
+        allot("app", "rm", "/logs/db", "--wait")
+
+    def test_a_service_does_not_write_under_a_disk_that_containers_cannot_see(self):
+        path = DATA / "private/late"
+        host.run("mount", "--mkdir", "-t", "tmpfs", "late", str(path))
+        allot("app", "import", project("late", path / "data"))
+        wait_for_failure("/late/db", "after the agent started")
+        allot("app", "rm", "/late/db", "--wait")
+        host.run("umount", str(path))
+        self.assertEqual(list(path.iterdir()), [])
+
+    def test_a_new_service_hears_that_two_hosts_have_its_volume(self):
+        (host.ROOT / "starts").write_text("x\n")
+        host.run("tar", "-cf", f"{host.ROOT}/plain.tar", "-C", str(host.ROOT), "starts")
+        with agent("six", host.ROOT / "six"):
+            for node in ("two", "six"):
+                self.assertNotIn("another volume", allot("volume", "import", "0/twin_data", "plain.tar", "--to", node))
+            self.assertIn("each have a copy of it", attempt("app", "import", project("twin"), "--dry-run")[1])
+            self.assertIn("each have files in", allot("app", "import", "twin.yml", "--dry-run", "--force"))
+        allot("node", "rm", "six")
 
     def test_a_removed_app_returns_to_the_copy_that_was_restored_last(self):
         allot("app", "import", project("mail"), "--wait")
@@ -300,5 +348,8 @@ class Cluster(unittest.TestCase):
 if __name__ == "__main__":
     host.isolate()
     host.run("mount", "-t", "tmpfs", "tmpfs", str(DATA))
+    # Under systemd, the host's mounts are shared. Without it, they are private.
+    host.run("mount", "--make-shared", str(DATA))
+    host.run("mount", "--mkdir", "--make-private", "-t", "tmpfs", "tmpfs", str(DATA / "private"))
     ALLOT = sys.argv[2]
     unittest.main(argv=["backups", *sys.argv[3:]])

@@ -206,6 +206,7 @@ impl LauncherSupervisor {
         let has_fuse = self.settings.allows_user_namespaces;
         let networks = self.settings.provisioner.opened_networks();
         let serves_names = networks.is_some_and(|networks| networks.may_serve_names());
+        let launcher = self.launcher_pid.load(std::sync::atomic::Ordering::Relaxed);
         let prepared = spawn_blocking(move || {
             let mut users = BTreeMap::new();
             let shared_devices =
@@ -232,7 +233,7 @@ impl LauncherSupervisor {
                         )?;
                         super::existing_paths::check(
                             &mut launch,
-                            &isolators.host_path_volumes,
+                            (&isolators.host_path_volumes, launcher),
                             (&work_dir, &user),
                         )?;
                         named_volumes::resolve(&mut launch, &work_dir, &user)?;

@@ -267,6 +267,19 @@ pub(crate) enum VolumeProvisionError {
     )]
     DataMissing { path: String },
     #[error(
+        "a disk at the host path {path} was mounted or unmounted after the agent started, and this host does not pass that on to containers; restart the agent, after `mount --make-rshared /` if it may happen again"
+    )]
+    MountNotPropagated { path: String },
+    #[error(
+        "the host path {path} has no files, and its disk is no longer mounted at {}; mount it, or delete {} to start empty",
+        mount_point.display(), record.display()
+    )]
+    DiskUnmounted {
+        path: String,
+        mount_point: PathBuf,
+        record: PathBuf,
+    },
+    #[error(
         "the directory {} had this volume's data, and is missing; move a copy from `allot volume list` here, restore a backup with `allot volume import`, or create the directory to start empty", path.display()
     )]
     DirectoryMissing { path: PathBuf },

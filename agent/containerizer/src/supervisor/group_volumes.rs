@@ -21,7 +21,7 @@ mod beneath;
 mod open;
 mod persistent;
 mod projection;
-mod storage;
+pub(super) mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

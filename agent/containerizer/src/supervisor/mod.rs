@@ -89,6 +89,7 @@ pub(crate) mod volume_snapshot;
 pub mod volume_transfer;
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -121,6 +122,7 @@ pub(crate) struct LauncherSupervisor {
     commands: mpsc::Sender<ContainerizerCommand>,
     fetches: Arc<Semaphore>,
     volume_owners: VolumeOwners,
+    launcher_pid: AtomicU32,
 }
 
 /// Why the supervisor stopped using a launcher.
@@ -145,6 +147,7 @@ impl LauncherSupervisor {
             isolation,
             live,
             sessions: Mutex::default(),
+            launcher_pid: AtomicU32::default(),
             inputs,
             commands,
         }
@@ -163,6 +166,7 @@ impl LauncherSupervisor {
         mut stopped: oneshot::Receiver<()>,
     ) {
         loop {
+            (self.launcher_pid).store(launcher.pid().unwrap_or_default(), Ordering::Relaxed);
             let stop_reason = {
                 let LauncherConnection {
                     read, write, inbox, ..

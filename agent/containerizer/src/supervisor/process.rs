@@ -71,6 +71,10 @@ pub(in super::super) struct LauncherConnection {
 pub(super) type IsolatorProbes = Vec<(Isolator, Result<String, String>)>;
 
 impl LauncherConnection {
+    pub(super) fn pid(&self) -> Option<u32> {
+        self.child.id()
+    }
+
     /// Starts a launcher and waits until it is ready. It recovers the containers in `recover`.
     pub(in super::super) async fn start(
         settings: &ContainerizerSettings,

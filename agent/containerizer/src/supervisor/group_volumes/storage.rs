@@ -162,7 +162,7 @@ fn make_private(directory: &Path) -> io::Result<()> {
 
 /// Whether something is mounted at `path`. For a file, the file system types are compared, because
 /// on an overlay a file and its directory may have different devices.
-fn is_mount_point(path: &Path) -> io::Result<bool> {
+pub(in crate::supervisor) fn is_mount_point(path: &Path) -> io::Result<bool> {
     let parent = path.parent().ok_or(ErrorKind::InvalidInput)?;
     let metadata = fs::symlink_metadata(path)?;
     if metadata.is_dir() {

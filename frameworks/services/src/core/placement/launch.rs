@@ -52,8 +52,9 @@ pub(in crate::core) struct InstanceParts {
     pub(in crate::core) volumes: Resources,
     /// The requests to turn persistent volumes of this agent into named ones.
     pub(in crate::core) adoptions: Vec<mesos::Volume>,
-    /// The host paths and named volumes that the agent must not create.
-    pub(in crate::core) paths_with_data: BTreeSet<PathBuf>,
+    /// The host paths and named volumes that the agent must not create. Even with an empty set, it
+    /// checks that the disks of host paths are still mounted.
+    pub(in crate::core) paths_with_data: Option<BTreeSet<PathBuf>>,
     pub(in crate::core) slot: Option<u32>,
 }
 
@@ -83,8 +84,8 @@ impl CandidateOffer<'_> {
             }
             let name = "MARATHON_APP_ENFORCE_GROUP_ROLE".to_owned();
             task.env.entry(name).or_insert_with(|| enforced.to_owned());
-            if !own.paths_with_data.is_empty() {
-                let paths = serde_json::json!(own.paths_with_data).to_string();
+            if let Some(paths) = &own.paths_with_data {
+                let paths = serde_json::json!(paths).to_string();
                 task.env.insert(EXISTING_PATHS_VARIABLE.to_owned(), paths);
             }
             // An app's labels must not charge its usage to another user.

@@ -243,16 +243,22 @@ impl ServicesCore {
         &self,
         app: &AppDefinition,
         host: &str,
-    ) -> BTreeSet<PathBuf> {
-        let record = self
-            .data_records
-            .get(&app.id)
-            .filter(|_| app.is_labelled_exclusive());
+    ) -> Option<BTreeSet<PathBuf>> {
+        if !app.is_labelled_exclusive() {
+            return None;
+        }
+        let record = self.data_records.get(&app.id);
         let here = record
             .into_iter()
             .flat_map(|it| &it.locations)
             .filter(|it| it.host == host || it.is_shared);
-        here.flat_map(|it| it.paths.iter().cloned()).collect()
+        let paths = BTreeSet::from_iter(here.flat_map(|it| it.paths.iter().cloned()));
+        let writes_host_path = || {
+            app.written_sources()
+                .iter()
+                .any(|it| it.volume_name().is_none())
+        };
+        (!paths.is_empty() || writes_host_path()).then_some(paths)
     }
 
     /// Whether a slot's local data is on this agent. `None` if it has none.

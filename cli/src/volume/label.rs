@@ -1,0 +1,32 @@
+//! The comment at the start of an archive that names its volume. Other programs ignore it.
+
+use tar::{EntryType, Header, PaxExtensions};
+
+const BLOCK_LEN: usize = 512;
+const PREFIX: &str = "allot volume ";
+
+/// A global pax header, as `git archive` writes one.
+pub(super) fn of_volume(id: &str) -> anyhow::Result<Vec<u8>> {
+    let mut builder = tar::Builder::new(Vec::new());
+    builder.append_pax_extensions([("comment", format!("{PREFIX}{id}").as_bytes())])?;
+    let mut label = builder.get_ref().clone();
+    let mut header = Header::from_byte_slice(&label[..BLOCK_LEN]).clone();
+    header.set_path("pax_global_header")?;
+    header.set_entry_type(EntryType::XGlobalHeader);
+    header.set_mode(0o600);
+    header.set_cksum();
+    label[..BLOCK_LEN].copy_from_slice(header.as_bytes());
+    Ok(label)
+}
+
+/// The volume of the archive that has this start.
+pub(super) fn volume_of(start: &[u8]) -> Option<String> {
+    let (header, rest) = start.split_at_checked(BLOCK_LEN)?;
+    let header = Some(Header::from_byte_slice(header));
+    let header = header.filter(|it| it.entry_type().is_pax_global_extensions())?;
+    let records = rest.get(..header.entry_size().ok()?.try_into().ok()?)?;
+    let mut values = PaxExtensions::new(records).filter_map(|it| it.ok()?.value().ok());
+    values
+        .find_map(|it| it.strip_prefix(PREFIX))
+        .map(str::to_owned)
+}
