@@ -54,6 +54,7 @@ mod usage;
 pub mod internal {
     pub use crate::fetcher::{has_unpacked_results, stream_results};
     pub use crate::supervisor::destroyed_volumes::DestroyedVolume;
+    pub use crate::supervisor::existing_paths::missing_disk;
     pub use crate::supervisor::nfs_mounts::allow_nfs_exports;
     pub use crate::supervisor::user::host_uid;
     pub use crate::supervisor::volume_backups::{last_backup, record_backup, share_volume};

@@ -268,7 +268,10 @@ class Cluster(unittest.TestCase):
 
         allot("app", "rm", "/logs/db", "--wait")
         host.run("umount", "--lazy", str(path))
-        allot("app", "import", "logs.yml")
+        self.assertNotIn("created empty", allot("app", "import", "logs.yml"))
+        with agent("seven", host.ROOT / "seven"):
+            self.assertIn("starts on two", allot("app", "import", project("copy", path), "--dry-run"))
+        allot("node", "rm", "seven")
         Path(wait_for_failure("/logs/db", r"or delete (\S+) to start empty")[1]).unlink()
         allot("app", "restart", "/logs/db", "--force", "--wait")
         wait_for_text("/logs/db", "/data/starts", "x\n")
@@ -282,6 +285,23 @@ class Cluster(unittest.TestCase):
         allot("app", "rm", "/late/db", "--wait")
         host.run("umount", str(path))
         self.assertEqual(list(path.iterdir()), [])
+
+    def test_a_rollback_does_not_replace_a_volume_that_has_stayed_on_another_node(self):
+        allot("app", "import", project("back", name="first"), "--wait")
+        wait_for_text("/back/db", "/data/starts", "x\n")
+        version = json.loads(allot("-o", "json", "app", "show", "/back/db"))["version"]
+        allot("app", "import", project("back", name="second"), "--wait")
+        allot("app", "scale", "/back/db", 0, "--wait")
+        with agent("eight", host.ROOT / "eight"):
+            host.wait_until("its offers", lambda: attempt("volume", "move", "second", "--to", "eight")[0] == 0)
+            allot("app", "scale", "/back/db", 1, "--wait")
+            code, said = attempt("app", "rollback", "/back/db", version, "--wait")
+            self.assertTrue(code, said)
+            allot(*re.search(r"`allot (volume move.*?)`", said)[1].split())
+            allot("app", "rollback", "/back/db", version, "--wait")
+            wait_for_text("/back/db", "/data/starts", "x\nx\n")
+            allot("app", "rm", "/back/db", "--wait")
+        allot("node", "rm", "eight")
 
     def test_a_new_service_hears_that_two_hosts_have_its_volume(self):
         (host.ROOT / "starts").write_text("x\n")

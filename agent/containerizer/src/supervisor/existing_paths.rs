@@ -62,20 +62,30 @@ pub(super) fn check(
     Ok(())
 }
 
-/// Fails if `path` has no files and its disk is gone. Otherwise it records the disk.
-fn check_disk(work_dir: &Path, path: &str) -> Result<(), VolumeProvisionError> {
+fn disk_record(work_dir: &Path, path: &str) -> PathBuf {
     let name = digest(&SHA256, path.trim_end_matches('/').as_bytes());
-    let directory = work_dir.join(MOUNT_POINTS);
-    let record = directory.join(BASE64_URL_SAFE_NO_PAD.encode(&name.as_ref()[..15]));
+    (work_dir.join(MOUNT_POINTS)).join(BASE64_URL_SAFE_NO_PAD.encode(&name.as_ref()[..15]))
+}
+
+fn is_mounted(path: &Path) -> bool {
+    is_mount_point(path).unwrap_or(false)
+}
+
+/// The mount point of the disk that a host path was on, if that is gone and the path has no files.
+pub fn missing_disk(work_dir: &Path, path: &str) -> Option<PathBuf> {
+    let mount_point = fs::read_link(disk_record(work_dir, path)).ok()?;
     // Listing it comes first, because that starts an automounter.
     let is_empty = match fs::read_dir(path) {
         Ok(mut entries) => entries.next().is_none(),
         Err(error) => error.kind() == ErrorKind::NotFound,
     };
-    let (recorded, is_mounted) = (fs::read_link(&record).ok(), |it: &Path| {
-        is_mount_point(it).unwrap_or(false)
-    });
-    if let Some(mount_point) = recorded.clone().filter(|it| is_empty && !is_mounted(it)) {
+    (is_empty && !is_mounted(&mount_point)).then_some(mount_point)
+}
+
+/// Fails if the disk of `path` is missing, and otherwise records it.
+fn check_disk(work_dir: &Path, path: &str) -> Result<(), VolumeProvisionError> {
+    let record = disk_record(work_dir, path);
+    if let Some(mount_point) = missing_disk(work_dir, path) {
         let path = path.to_owned();
         return Err(VolumeProvisionError::DiskUnmounted {
             path,
@@ -88,11 +98,12 @@ fn check_disk(work_dir: &Path, path: &str) -> Result<(), VolumeProvisionError> {
         .iter()
         .flat_map(|it| it.ancestors())
         .find(|it| is_mounted(it));
-    if mount_point != recorded.as_deref() {
+    if mount_point != fs::read_link(&record).ok().as_deref() {
         // A full work directory must not keep a service with its own disk from starting.
         let _absent = fs::remove_file(&record);
         let _unrecorded = mount_point.map(|it| {
-            fs::create_dir_all(&directory).and_then(|()| std::os::unix::fs::symlink(it, &record))
+            fs::create_dir_all(work_dir.join(MOUNT_POINTS))
+                .and_then(|()| std::os::unix::fs::symlink(it, &record))
         });
     }
     Ok(())

@@ -48,7 +48,7 @@ mod etc_files;
 mod event_sender;
 mod events;
 pub mod exec;
-mod existing_paths;
+pub(crate) mod existing_paths;
 mod exit_message;
 mod freeze;
 mod group_volumes;

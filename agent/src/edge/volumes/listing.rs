@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use allotment_containerizer::internal::{DestroyedVolume, host_uid, last_backup};
+use allotment_containerizer::internal::{DestroyedVolume, host_uid, last_backup, missing_disk};
 use allotment_containerizer::supervisor::volume_transfer::used_bytes;
 use allotment_containerizer::supervisor::{named_volumes, volume_seal};
 use allotment_proto::convert::resources_to_wire;
@@ -145,6 +145,11 @@ impl VolumeSettings {
         };
         let mut response = FindDataResponse::default();
         for source in request.sources {
+            // The service must wait for that disk, and not start empty on another agent.
+            if missing_disk(&self.work_dir, &source).is_some() {
+                response.with_data.push(source);
+                continue;
+            }
             let Some(path) = path_of(&source) else {
                 continue;
             };

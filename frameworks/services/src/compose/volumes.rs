@@ -77,7 +77,7 @@ pub(super) fn attach(
     notes: &ComposeWarnings,
 ) -> Result<(), ComposeError> {
     for service in services.iter_mut() {
-        add_those_of_image(service, project);
+        add_those_of_image(service, project, notes);
     }
     for (key, volume) in &project.storage.volumes {
         let users = Vec::from_iter(services.iter_mut().filter(|it| it.uses(key)));
@@ -99,17 +99,19 @@ pub(super) fn attach(
 
 /// Makes the image's `VOLUME`s anonymous ones, unless something else is mounted there. An image that
 /// cannot be read now is taken to have those that its app has.
-fn add_those_of_image(service: &mut ComposeService, project: &Project<'_>) {
+fn add_those_of_image(
+    service: &mut ComposeService,
+    project: &Project<'_>,
+    notes: &ComposeWarnings,
+) {
     let present = project.present.apps.get(&label(&service.name));
     let mounts = present.into_iter().flat_map(|it| &it.mounts);
     let kept = mounts.filter(|(path, name)| **name == Some(anonymous_name(path)));
     let kept = Vec::from_iter(kept.map(|(path, _)| path.clone()));
-    let mut declared = match project.present.images.get(service.image()) {
+    let declared = match project.present.images.get(service.image()) {
         Some(ImageLookup::Found { volumes, .. }) => Vec::from_iter(volumes.iter().cloned()),
         _ => kept.clone(),
     };
-    // An edit of another service may make it a file for Swarm, which must not detach this one's data.
-    declared.retain(|it| !service.starts_empty(project) || kept.contains(it));
     for target in declared {
         let has_target = |it: &Value| {
             let mut parts = it["value"]
@@ -128,6 +130,16 @@ fn add_those_of_image(service: &mut ComposeService, project: &Project<'_>) {
                 .all(|it| it["containerPath"] != target)
             && !service.parameters.iter().any(has_target)
         {
+            // An edit of another service may make it a file for Swarm, which must not detach this one's data.
+            if service.starts_empty(project) && !kept.contains(&target) {
+                if !service.is_step() && service.label(DATA) != Some("disposable") {
+                    notes.add(format!(
+                        "services.{}: the image's VOLUME at {target} is empty after each restart; mount a named volume there to keep its data",
+                        service.name
+                    ));
+                }
+                continue;
+            }
             service.volume_mounts.push(VolumeMount {
                 volume: None,
                 target,
@@ -286,19 +298,22 @@ fn keep_anonymous(
         let (name, path) = (&service.name, &mount.target);
         return Err(ComposeError::InvalidValue {
             key: format!(
-                "services.{name} would lose files that an earlier import did not keep: its volume's path"
+                "services.{name} would start without the files that it now has in a new volume, whose path"
             ),
             value: Box::new(path.as_str().into()),
             expected: format!(
-                "`allot task exec {}/{} -- tar c -C {path} .` to save its files, and then --force to restart the service without them, or with those that an earlier import has kept",
+                "`allot task exec {}/{} -- tar c -C {path} .` to save its files, and then --force to restart the service on that volume, which is empty unless it has had it before",
                 project.group,
                 label(name)
             ),
         });
     }
-    notes.add(format!(
-        "{subject} becomes a persistent volume of {VOLUME_MIB} MiB; for a cache, add the label {DATA}=disposable"
-    ));
+    notes.add(match service.starts_empty(project) {
+        true => format!("{subject} still keeps its data, because an earlier import has made it persistent"),
+        false => format!(
+            "{subject} becomes a persistent volume of {VOLUME_MIB} MiB; for a cache, add the label {DATA}=disposable"
+        ),
+    });
     let anonymous = mounts::anonymous_mount(&mount.target, false, mount.no_copy);
     service.parameters.retain(|it| it["value"] != anonymous);
     service.add_persistent(&directory);

@@ -52,16 +52,26 @@ impl ServicesCore {
     /// Rejects constraints that would keep an app from its data, before its instances are stopped.
     fn check_data_hosts(&self, app: &AppDefinition) -> Result<(), ServicesResponse> {
         let mut hosts = self.data_hosts(app).into_iter();
-        match hosts.find(|host| app.excludes_host(host) && !app.abandons_host(host)) {
-            None => Ok(()),
-            Some(host) => Err(ServicesResponse::invalid(
-                "/constraints",
-                format!(
-                    "exclude {host}, which has the app's data; to move it, scale it to 0, copy \
-                     the data, and add the label {DATA_ABANDON}={host}"
-                ),
-            )),
-        }
+        let Some(host) = hosts.find(|host| app.excludes_host(host) && !app.abandons_host(host))
+        else {
+            return Ok(());
+        };
+        let sources = app.local_data();
+        let fix = match !sources.is_empty() && sources.iter().all(|it| it.volume_name().is_some()) {
+            true => format!(
+                "and run `allot volume move {} --to NODE`; to start empty,",
+                app.id
+            ),
+            false => "copy the data, and".to_owned(),
+        };
+        Err(ServicesResponse::invalid(
+            "/constraints",
+            format!(
+                "exclude {host}, which has the app's data; to move {}, scale it to 0, {fix} add the \
+                 label {DATA_ABANDON}={host}",
+                app.id
+            ),
+        ))
     }
 
     /// Warnings about accepted settings that may keep these apps from running.

@@ -238,6 +238,12 @@ impl ServicesCore {
         let effective = self.effective_changes(targets)?;
         self.check_combined_changes(&effective)?;
         self.check_published(&effective)?;
+        // A rollback is not admitted again, so only this place sees every new definition.
+        for (_, target) in &effective {
+            if let AppTarget::Defined { app, .. } = target {
+                self.check_dropped_data(app)?;
+            }
+        }
         let layers = match self.needs_layers(&named, &effective, &groups) {
             true => self.dependency_layers(&effective, &groups)?,
             false => Layers::new(),

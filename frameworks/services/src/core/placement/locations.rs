@@ -5,6 +5,7 @@
 //! scaled up. An instance that needs a new location joins the apps of its group with which it shares
 //! data, as in Compose, where all services have one host.
 
+mod dropped;
 mod named;
 mod recording;
 
@@ -56,6 +57,9 @@ pub(in crate::core) struct AppDataRecord {
     deleted_at: Option<AppVersion>,
     /// All local data that a task has had, also of earlier definitions.
     pub(in crate::core) used: BTreeSet<LocalSource>,
+    /// Where it has left each path or volume that it no longer mounts.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    dropped: BTreeMap<String, Vec<DataLocation>>,
     /// Where each slot has started.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     slots: BTreeMap<u32, DataLocation>,

@@ -19,7 +19,7 @@ const PREFIX: &str = "named:";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct NamedVolumeCopy<'a> {
     pub(crate) name: &'a str,
-    agent: &'a str,
+    pub(super) agent: &'a str,
     /// `None` stands for any.
     pub(crate) host_user: Option<&'a str>,
 }
@@ -34,12 +34,16 @@ impl<'a> NamedVolumeCopy<'a> {
         })
     }
 
-    fn is_of(self, record: &AppDataRecord) -> bool {
+    pub(super) fn has_host_user_of(self, record: &AppDataRecord) -> bool {
         let users = self.host_user.zip(record.host_user.as_deref());
+        users.is_none_or(|(one, other)| one == other)
+    }
+
+    fn is_of(self, record: &AppDataRecord) -> bool {
         record
             .sources
             .contains(&LocalSource::NamedVolume(self.name.to_owned()))
-            && users.is_none_or(|(one, other)| one == other)
+            && self.has_host_user_of(record)
     }
 }
 
@@ -189,6 +193,9 @@ impl ServicesCore {
             .and_then(|it| agents.get(it))
             .map(|it| ConstraintFields::of(it));
         let to = to.map(|it| self.location_on(it));
+        if let Some(to) = &to {
+            self.relocate_dropped(volume, to);
+        }
         let users = self.data_records.iter().filter(|(_, it)| volume.is_of(it));
         for (app, mut record) in Vec::from_iter(users.map(|(app, it)| (app.clone(), it.clone()))) {
             let mut sources = record.sources.clone();

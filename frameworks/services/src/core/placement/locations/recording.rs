@@ -34,6 +34,7 @@ impl ServicesCore {
         if record.deleted_at.take().is_some() && !sources.iter().any(|it| record.has(it)) {
             (record.locations, record.slots) = Default::default();
         }
+        record.record_dropped(&sources);
         if self
             .used_locations(id, |_, task| task.started_at.is_some())
             .is_empty()
@@ -43,8 +44,9 @@ impl ServicesCore {
         self.record_started(&app, &mut record);
         self.record_adoptions(id);
         let (is_by_agent, restart_config) = (belongs_to_agent(&sources), self.restart_config(&app));
+        record.locations.retain(|it| !it.is_abandoned_by(&app));
+        record.return_to_dropped(&app, &sources);
         let known = &mut record.locations;
-        known.retain(|it| !it.is_abandoned_by(&app));
         let started = |stays: bool| {
             let mut used = self.used_locations(id, |instance, task| {
                 task.started_at.is_some() && self.is_staying(instance, restart_config) == stays
@@ -204,6 +206,7 @@ impl ServicesCore {
             record.deleted_at = Some(AppVersion(now.as_millis()));
             // People delete a directory between `down` and `up` to start afresh.
             record.locations.iter_mut().for_each(|it| it.paths.clear());
+            record.dropped.clear();
         }
         let is_kept = record.is_some();
         self.save_data_record(app, record);
