@@ -152,6 +152,7 @@ async fn try_run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<u8> {
     }
     task.env
         .extend(project_flags.python_variable(project.as_ref(), image.as_deref())?);
+    project.iter().for_each(|it| it.note_variables(&task.env));
     if let Some(SentProject { grant, .. }) = &mut project {
         grant.has_results = true;
         task.env.insert(GRANT_VARIABLE.to_owned(), grant.encode());

@@ -217,6 +217,7 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
     }
     let lacks_project = may_have_project && sent.is_none();
     if let Some(sent) = sent {
+        sent.note_variables(&job.env);
         let submitted_ns = (args.schedule.schedule.as_ref()).map_or(sent.submitted_ns, |_| 0);
         let project = JobProject::new(sent.snapshot.manifest.id(), submitted_ns, sent.grant.start);
         job.uris.push(project.to_uri());

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use allotment_batch::internal::client::Connect as _;
-use allotment_batch::internal::client::fetch::waiting_for;
+use allotment_batch::internal::client::fetch::waiting_note;
 use allotment_batch::internal::client::projects::{upload, upload_over};
 use allotment_projects::choice::{ProjectChoice, ProjectRequest};
 use allotment_projects::command::{NamedPaths, mentioned};
 use allotment_projects::format_size;
 use allotment_projects::internal::{
-    AccessNote, followed_links, lacks_results, mention_notes, origin_of,
+    AccessNote, followed_links, lacks_results, mention_notes, mentioned_variables, origin_of,
 };
 use allotment_projects::omission::OmissionCause;
 use allotment_projects::selection::{ProjectError, Selection};
@@ -226,9 +226,23 @@ pub(crate) struct SentProject {
     pub(crate) named: BTreeSet<PathBuf>,
     /// Whether its command may need something else.
     has_note: bool,
+    /// The variables of this process that its command reads.
+    variables: BTreeSet<String>,
 }
 
 impl SentProject {
+    /// Names the variables that the command would have locally, and that are not among the `passed`.
+    pub(crate) fn note_variables(&self, passed: &BTreeMap<String, String>) {
+        let missing = self.variables.iter().filter(|it| !passed.contains_key(*it));
+        let flags = Vec::from_iter(missing.map(|it| format!("--env {it}")));
+        if !flags.is_empty() {
+            output::note(&format!(
+                "the command reads variables that are set here, but does not get them; pass `{}`",
+                flags.join(" ")
+            ));
+        }
+    }
+
     /// Whether the user has been told of something that was left out.
     pub(crate) fn has_omissions(&self) -> bool {
         let Snapshot {
@@ -284,6 +298,7 @@ async fn send_once(
         return Ok(None);
     };
     let followed = followed_links(&selection).clone();
+    let variables = mentioned_variables(&selection).clone();
     let snapshot = take_snapshot(selection)?;
     if let Some(run) = PendingRun::abandoned(|it| it.root == snapshot.root).last() {
         output::note(&format!(
@@ -302,11 +317,9 @@ async fn send_once(
     let grant = upload_over(ctx, &mut batch, &snapshot, &mut on_progress).await;
     progress.finish();
     let mut grant = grant?;
-    if let Some(cluster) = waiting_for(&mut batch, &snapshot.root).await {
-        output::note(&format!(
-            "the files of the earlier job {cluster} have not come back, so this command lacks them; `allot job fetch {cluster}` gets them"
-        ));
-    }
+    waiting_note(&mut batch, &snapshot.root)
+        .await
+        .inspect(|it| output::note(it));
     grant.start = start.to_string_lossy().into_owned();
     output::status_line(&output::sanitize(&summary(&snapshot, sent_len)));
     Ok(Some(SentProject {
@@ -316,6 +329,7 @@ async fn send_once(
         followed,
         named: request.named.paths.clone(),
         has_note,
+        variables,
     }))
 }
 

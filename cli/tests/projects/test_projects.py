@@ -79,6 +79,10 @@ class Cluster(unittest.TestCase):
         (self.top / name).parent.mkdir(parents=True, exist_ok=True)
         (self.top / name).write_text(textwrap.dedent(text))
 
+    def places(self):
+        """The project, and a copy of it whose files the queue writes itself."""
+        return [self.top, shutil.copytree(self.top, Path(tempfile.mkdtemp(dir=self.work), "study"))]
+
     def sh(self, script):
         """Return stdout and stderr."""
         variables = {"HOME": self.home, "ALLOT_MASTER": self.master, "PYTHONPATH": generate.PYTHON_CLIENT}
@@ -129,20 +133,38 @@ class Commands(Cluster):
 
     def test_a_removed_job_keeps_the_log_of_its_replacement_and_a_lost_log_has_a_note(self):
         self.write("go.sh", "echo $1; touch $1; sleep $2")
-        printed, said = self.sh("""id=$(submit --stdout ../out -- sh go.sh old 600); soon "allot logs $id | grep old"
-            (allot job run --cpus 0.1 --wait --stdout ../out -- sh go.sh new 0; allot job rm $id; allot job wait $id || :) >&2
-            cat ../out* | sort | xargs; ! allot job run --retries 1 --wait --stdout ../failed -- false >&2""")
-        self.assertEqual(printed, "new old\n", said)
-        self.assertIn("lack those of its failed runs", said)
+        for place in self.places():
+            printed, said = self.sh(f"""cd {place}; id=$(submit --stdout ../out -- sh go.sh old 600); soon "allot logs $id | grep old"
+                (allot job run --cpus 0.1 --wait --stdout ../out -- sh go.sh new 0; allot job rm $id; allot job wait $id || :) >&2
+                cat ../out ../out.* | xargs; ! allot job run --retries 1 --wait --stdout ../failed -- false >&2""")
+            self.assertEqual(printed, "new old\n", said)
+            self.assertIn("lack those of its failed runs", said)
+
+    def test_a_retry_and_a_result_with_the_name_of_a_stream_have_a_note(self):
+        self.write("retry.sh", "test -e $1 || { touch $1 partial; exit 1; }")
+        self.write("both.sh", "echo file $1 > log; echo stream $1")
+        for n, place in enumerate(self.places()):
+            self.assertIn("it ran 2 times", self.sh(f"cd {place}; allot job run --retries 1 --wait -- sh retry.sh $WORK/tried{n}")[1])
+            for run in range(3):
+                printed, said = self.sh(f"cd {place}; allot job run --wait --stdout log -- sh both.sh {run} >&2; cat log* | grep -c ' {run}'")
+                self.assertEqual((printed, "log.~" in said), ("2\n", True), said)
+
+    def test_a_command_hears_of_the_variables_and_the_held_jobs_files_that_it_lacks(self):
+        for script, is_read in [("echo $LIMIT", True), ("LIMIT=${LIMIT:-0}", True), ("true os.environ['LIMIT']", True), ("LIMIT=1; echo $LIMIT $LIMITS $HOME", False)]:
+            self.write("go.sh", script)
+            said = self.sh("export LIMIT=3; allot run -- sh go.sh; allot job run --wait -- sh go.sh; allot map sh go.sh ::: 1")[1]
+            self.assertEqual(said.count("pass `--env LIMIT`"), 3 * is_read, said)
+        self.write("go.sh", "echo $LIMIT; sleep $1")
+        printed, said = self.sh("""export LIMIT=3; allot run --env LIMIT -- sh go.sh 0; id=$(submit --env LIMIT -- sh go.sh 600); soon "allot logs $id | grep 3"
+            (allot job hold $id; soon "! allot task list | grep -F $id.0"; allot run --project . -- true; allot job rm --discard-output $id) >&2""")
+        self.assertEqual((printed, "--env" in said, "lacks the files of the held job" in said), ("3\n", False, True), said)
 
     def test_a_stream_replaces_only_the_unedited_stream_of_an_earlier_job(self):
-        # The queue writes the files of the second directory itself.
-        places = [self.top, Path(tempfile.mkdtemp(dir=self.work), "study")]
-        cases = itertools.product(places, ["--project .", "--no-project"], [":", "ln ../out ../link"], ["result", ""])
+        cases = itertools.product(self.places(), ["--project .", "--no-project"], [":", "ln ../out ../link"], ["result", ""])
         for n, (place, flags, link, words) in enumerate(cases):
             with self.subTest(place=place, flags=flags, link=link, words=words):
                 run = f"allot job run --cpus 0.1 {flags} --stdout ../out"
-                printed, said = self.sh(f"""mkdir -p {place}; cd {place}; rm -f ../out* ../link; touch ../out; {link}
+                printed, said = self.sh(f"""cd {place}; rm -f ../out* ../link; touch ../out; {link}
                     for word in first second; do {run} --wait -- echo $word >&2; done; cat ../out*
                     id=$(submit {flags} --stdout ../out -- sh -c 'echo >&2 ready; until test -e $0; do sleep 0.1; done; printf "{words}"' $WORK/go{n})
                     soon "allot logs $id 2>&1 | grep ready"; echo edit >> ../out; touch $WORK/go{n}; allot job wait $id >&2; cat ../out.* ../out""")

@@ -6,7 +6,7 @@
 //!   goes with it. [`selection`] lists the files, without the [`omission`]s and what `ignore_files`
 //!   exclude, with the help of `git` and within the limits of `size`. [`snapshot`] reads them into a
 //!   [`manifest`] of [`digest`]s with their `origin`, and `named_files` those of one input of a map.
-//!   `access` has the rules for groups and ACLs, which stay at home, as does the locale of `collation`.
+//!   `access` has the rules for groups and ACLs, which stay at home, as do the locale of `collation` and the `variables`.
 //!   `live` follows the later changes for an executor, also those through `memory_maps`.
 //! - The queue and the agents store the contents in [`packs`]. A [`task`] says where to get them.
 //! - A `tracked` directory shows what a command has changed, and `watch` where to look. An agent's is
@@ -60,6 +60,7 @@ mod size;
 pub mod snapshot;
 pub mod task;
 mod tracked;
+mod variables;
 mod watch;
 
 /// For Allotment's own crates. It is not offered, and may change in any release.
@@ -84,6 +85,7 @@ pub mod internal {
     pub use crate::tracked::{
         FileVersion, TIME_SHIFT_NS, TrackedTree, WHOLE, contents_of, open_result,
     };
+    pub use crate::variables::mentioned_variables;
     pub use crate::watch::DirectoryWatcher;
 }
 

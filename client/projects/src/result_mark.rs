@@ -101,7 +101,9 @@ pub fn mark_result(path: &Path, origin: &ResultOrigin) {
     }
 }
 
-/// The task that has delivered the file, unless somebody has changed it since.
-pub fn result_origin(path: &Path) -> Option<ResultOrigin> {
-    open_with_contents(path).and_then(|(file, contents)| read(&file, &contents))
+/// The label and the submission time of the task that has delivered the file, unless somebody has
+/// changed it since.
+pub fn result_origin(path: &Path) -> Option<(String, u64)> {
+    let (file, contents) = open_with_contents(path)?;
+    read(&file, &contents).map(|it| (it.label, it.submitted_ns))
 }

@@ -16,7 +16,7 @@ pub const RESUMED_FILE: &str = ".allot.resumed";
 pub const INTERRUPTED_FILE: &str = ".allot.interrupted";
 pub(crate) const INTERRUPTED_REMARK: &str =
     "the command was interrupted, so a file that it was writing may be incomplete";
-const RESUMED_REMARK: &str = "it has started again with the files of an interrupted run; if the program cannot resume, check its results";
+const RESUMED_REMARK: &str = "it has started again with the files of an interrupted run, and without your later edits; if the program cannot resume, check its results";
 
 /// Applies an archive to an updated checkout. Its changes count as those of the next task, and so
 /// do the remarks that are returned.

@@ -60,6 +60,8 @@ pub(crate) struct Mentions {
     pub(crate) collation: Option<String>,
     /// What it uses in the project, but does not get.
     pub(crate) notes: Vec<String>,
+    /// Those of this process.
+    pub(crate) variables: BTreeSet<String>,
 }
 
 fn is_in_path(byte: &u8) -> bool {
@@ -160,7 +162,9 @@ impl Mentions {
             return Self::default();
         };
         let texts = texts(selection, start.as_os_str().as_bytes(), named);
+        let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
         Self {
+            variables: crate::variables::read_by(&texts, names),
             collation: collation_for(&texts),
             notes: Vec::from_iter(
                 pattern_note(&texts, selection, start)

@@ -81,6 +81,8 @@ pub struct Selection {
     pub(crate) collation: Option<String>,
     /// On what its command mentions in the project, but does not get.
     pub(crate) notes: Vec<String>,
+    /// The user's variables that its command reads.
+    pub(crate) variables: BTreeSet<String>,
 }
 
 /// The rules of each directory that was listed.
@@ -218,6 +220,7 @@ impl Selection {
             access_program: None,
             collation: None,
             notes: Vec::new(),
+            variables: BTreeSet::new(),
         }
     }
 

@@ -78,6 +78,7 @@ fn temporary(
     JOB_RUNTIME.clone_into(&mut definition.runtime);
     definition.handler = inputs.summary();
     if let Some(project) = project {
+        project.note_variables(&definition.environment);
         add_project(&mut definition, project);
     } else if let Some(collation) = collation_for(&inputs.words) {
         (definition.environment).insert(COLLATION_VARIABLE.to_owned(), collation);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use allotment_proto::internal::allot::{
-    JobActionRequest, JobId, JobSelection, ListHistoryRequest, ListJobsRequest,
+    JobActionRequest, JobId, JobSelection, JobView, ListHistoryRequest, ListJobsRequest,
 };
 
 use super::newer_files::{FetchedJob, NewerFiles};
@@ -263,22 +263,36 @@ pub async fn is_waiting(batch: &mut BatchConnection, selection: &JobSelection) -
     jobs.any(|job| job.spec.is_some_and(|it| it.spool.is_some()))
 }
 
-/// The cluster of a recent job of the user whose output waits for this directory.
-pub async fn waiting_for(batch: &mut BatchConnection, directory: &Path) -> Option<u32> {
+/// The note on a recent or held job of the user whose output waits for this directory.
+pub async fn waiting_note(batch: &mut BatchConnection, directory: &Path) -> Option<String> {
     /// Each command with a project reads these, and they include those of other users.
     const JOBS_MAX: u32 = 100;
-    let request = ListHistoryRequest {
+    let ended = ListHistoryRequest {
         left: Some(true),
         limit: Some(JOBS_MAX),
         ..ListHistoryRequest::default()
     };
-    let (page, user) = (
-        batch.queue().list_history(request).await.ok()?,
-        super::user(),
-    );
-    let mut jobs = page.into_inner().jobs.into_iter();
-    jobs.find(|it| it.owner == user && Path::new(&it.initial_dir) == directory)
-        .map(|it| it.cluster)
+    let held = ListJobsRequest {
+        states: vec!["held".to_owned()],
+        limit: Some(JOBS_MAX),
+        whole: Some(true),
+        ..ListJobsRequest::default()
+    };
+    let (mut one, mut other, user) = (batch.queue(), batch.queue(), super::user());
+    let (ended, held) = tokio::join!(one.list_history(ended), other.list_jobs(held));
+    let is_own = |it: &JobView| it.owner == user && Path::new(&it.initial_dir) == directory;
+    let has_files =
+        |it: &JobView| it.starts > 0 && it.spec.as_ref().is_some_and(|it| it.spool.is_some());
+    if let Some(JobView { cluster, .. }) = ended.ok()?.into_inner().jobs.into_iter().find(is_own) {
+        return Some(format!(
+            "the files of the earlier job {cluster} have not come back, so this command lacks them; `allot job fetch {cluster}` gets them"
+        ));
+    }
+    let mut held = held.ok()?.into_inner().jobs.into_iter();
+    let cluster = held.find(|it| is_own(it) && has_files(it))?.cluster;
+    Some(format!(
+        "this command lacks the files of the held job {cluster}, unless you have run `allot job fetch {cluster}`"
+    ))
 }
 
 fn left_in_queue(selection: &JobSelection) -> ListHistoryRequest {

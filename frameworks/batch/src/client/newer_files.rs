@@ -11,7 +11,7 @@ use allotment_files::internal::{Draft, sync_directory};
 use allotment_framework_sdk::runtime;
 use allotment_projects::delivery::ResultOrigin;
 use allotment_projects::internal::{mark_result, result_origin};
-use allotment_proto::internal::allot::JobView;
+use allotment_proto::internal::allot::{JobDelivery, JobView};
 use anyhow::Context as _;
 
 use crate::internal::core::job::JobKey;
@@ -20,6 +20,9 @@ use crate::internal::project::CommandStreams;
 
 /// A download names this many files, and counts the others.
 const NOTES_MAX: usize = 10;
+/// The labels in the marks of streams. With its job's own, a result of the same name would replace one.
+const SUCCESS: &str = "success";
+const FAILURE: &str = "failure";
 
 /// The job whose files are being downloaded.
 #[derive(Debug, Clone, Copy)]
@@ -36,14 +39,26 @@ impl From<&JobView> for FetchedJob {
     fn from(job: &JobView) -> Self {
         let (cluster, proc) = (job.cluster, job.proc);
         let time = |seconds| UNIX_EPOCH.checked_add(Duration::try_from_secs_f64(seconds).ok()?);
+        // A command knows its submission by the clock of the machine with its files.
+        let own_time = job.spec.as_deref().and_then(|spec| {
+            let of_project = job_options::of(spec)
+                .project
+                .as_ref()
+                .map(|it| it.submitted_ns);
+            spec.delivery
+                .as_ref()
+                .map(JobDelivery::submitted_ns)
+                .or(of_project)
+        });
+        let submitted = own_time
+            .filter(|it| *it > 0)
+            .map(|it| UNIX_EPOCH + Duration::from_nanos(it));
         Self {
             key: JobKey { cluster, proc },
-            submitted: time(job.submitted_at),
+            submitted: submitted.or_else(|| time(job.submitted_at)),
             ended: job.ended_at.and_then(time),
             has_failed: !job.success(),
-            keeps_edits: job.spec.as_ref().is_some_and(|spec| {
-                spec.delivery.is_some() || job_options::of(spec).project.is_some()
-            }),
+            keeps_edits: own_time.is_some(),
         }
     }
 }
@@ -70,6 +85,8 @@ struct ExistingFile {
     is_edited: bool,
     /// It is the unedited stream of a failed job.
     is_from_failure: bool,
+    /// It is the unedited output of a successful job that was submitted later.
+    is_from_successor: bool,
     /// It keeps its name if it has changed more than this after the job ended.
     margin: Option<Duration>,
 }
@@ -93,7 +110,7 @@ impl FetchedJob {
     fn placement(self, existing: ExistingFile, is_equal: impl FnOnce() -> bool) -> Placement {
         let modified = existing.modified;
         let is_after_end = |margin| self.ended.is_some_and(|at| modified > at + margin);
-        if existing.margin.is_some_and(is_after_end) {
+        if existing.is_from_successor || existing.margin.is_some_and(is_after_end) {
             return match is_equal() {
                 true => Placement::KeepTime(modified),
                 false => Placement::Beside,
@@ -118,19 +135,25 @@ impl FetchedJob {
         let metadata = target.metadata().ok().filter(|it| it.is_file())?;
         let origin = self.keeps_edits.then(|| result_origin(target)).flatten();
         let is_continued = || draft.is_some_and(|it| starts_with(it, target));
+        let is_from_failure = origin.as_ref().is_some_and(|(label, _)| label == FAILURE);
+        let is_later = origin
+            .as_ref()
+            .is_some_and(|(_, at)| *at > self.submitted_ns());
         let existing = ExistingFile {
             modified: metadata.modified().ok()?,
             is_contained: metadata.len() == 0 || origin.is_some() && is_continued(),
             // Without marks, each run of a schedule would keep the stream of the one before.
             is_edited: self.keeps_edits && origin.is_none() && can_have_mark(target),
-            is_from_failure: origin == Some(stream_origin(true)),
+            is_from_failure,
+            is_from_successor: is_later && !is_from_failure,
             margin,
         };
         let is_equal = || draft.is_some_and(|it| has_same_contents(it, target).unwrap_or(false));
         let why = match (self.has_failed, existing.is_edited) {
+            _ if existing.is_from_successor => "which is the output of a later job",
             (true, _) => "although it has failed or was interrupted",
             (_, true) => "which is not a job's unedited output",
-            _ if origin.is_some() => "which is the output of its earlier run or of another job",
+            _ if origin.is_some() => "which it, its earlier run or another job has written",
             _ => "which you or another job wrote after its submission",
         };
         Some((self.placement(existing, is_equal), why))
@@ -151,15 +174,26 @@ impl FetchedJob {
         ))
     }
 
-    /// Prepares `target` for a stream that the queue has written to `draft`, or will write in place.
-    /// Returns a note if it has kept the existing file.
+    /// Prepares `target` for a stream that the queue has written to `draft`, or will write in place. A
+    /// draft may get another target. Returns a note if both versions are kept.
     pub(crate) fn make_room(
         self,
         draft: Option<&Path>,
-        target: &Path,
+        target: &mut PathBuf,
     ) -> io::Result<Option<String>> {
-        let Some((Placement::SetAside, why)) = self.examine(draft, target, None) else {
-            return Ok(None);
+        let why = match self.examine(draft, target, None) {
+            None | Some((Placement::Replace | Placement::KeepTime(_), _)) => return Ok(None),
+            Some((Placement::Beside, why)) if draft.is_some() => {
+                let beside = reserve_name(target, &self.key.to_string())?;
+                let note = format!(
+                    "{}, {why}, stays; this job's version is {}",
+                    target.display(),
+                    beside.display()
+                );
+                *target = beside;
+                return Ok(Some(note));
+            }
+            Some((Placement::Beside | Placement::SetAside, why)) => why,
         };
         match self.set_aside(target, why, draft.is_none()) {
             // Another job of the array has set it aside meanwhile.
@@ -178,8 +212,21 @@ impl FetchedJob {
     /// Marks a complete stream, so that a later job can tell whether it was edited.
     pub(crate) fn mark(self, stream: &Path) {
         if self.keeps_edits {
-            mark_result(stream, &stream_origin(self.has_failed));
+            let label = if self.has_failed { FAILURE } else { SUCCESS };
+            mark_result(
+                stream,
+                &ResultOrigin::new(label.to_owned(), self.submitted_ns()),
+            );
         }
+    }
+
+    fn submitted_ns(self) -> u64 {
+        let since_epoch = self
+            .submitted
+            .and_then(|it| it.duration_since(UNIX_EPOCH).ok());
+        since_epoch
+            .and_then(|it| it.as_nanos().try_into().ok())
+            .unwrap_or_default()
     }
 }
 
@@ -228,7 +275,7 @@ impl NewerFiles {
                 let beside = reserve_name(target, &key.to_string())?;
                 draft.set_destination(&beside);
                 self.note(format!(
-                    "{name} stays, because it has changed since job {key} ended; the job's version is {}",
+                    "{name} stays, because it has changed since job {key} ended, or is a later job's; the job's version is {}",
                     beside.display()
                 ));
             }
@@ -293,12 +340,6 @@ impl NewerFiles {
     }
 }
 
-/// The mark of a stream. With its job's own origin, a result of the same name would replace it.
-fn stream_origin(has_failed: bool) -> ResultOrigin {
-    let label = if has_failed { "failure" } else { "success" };
-    ResultOrigin::new(label.to_owned(), 0)
-}
-
 /// Creates `PATH.~TAG~`, with as many more tildes as it takes to be a new file.
 fn reserve_name(path: &Path, tag: &str) -> io::Result<PathBuf> {
     let mut name = path.with_added_extension(format!("~{tag}~"));
@@ -358,6 +399,7 @@ mod tests {
             (15, Some(2), "", SetAside),
             (15, Some(2), "equal", Replace),
             (15, Some(2), "empty", Replace),
+            (15, None, "successor", Beside),
             (22, Some(2), "", SetAside),
             (23, Some(2), "", Beside),
             (23, Some(2), "empty", Beside),
@@ -380,6 +422,7 @@ mod tests {
                 is_contained: facts.contains("empty"),
                 is_edited: facts.contains("edited"),
                 is_from_failure: facts.contains("again"),
+                is_from_successor: facts.contains("successor"),
                 margin: margin.map(Duration::from_secs),
             };
             let placement = job.placement(existing, || facts.contains("equal"));

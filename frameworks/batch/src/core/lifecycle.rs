@@ -668,6 +668,11 @@ impl QueueCore {
                     "it ran {completions} times, and its output may include files that only an \
                      earlier run wrote or changed"
                 ));
+            } else if completions > 1 && self.has_results(key) {
+                ending.add_remark(&format!(
+                    "it ran {completions} times, each without the files of the run before, and you \
+                     also have those that only a failed run wrote"
+                ));
             }
             if self.has_results(key) {
                 if completions > 1 && (spec.output.is_some() || spec.error.is_some()) {

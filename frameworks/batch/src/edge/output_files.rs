@@ -104,7 +104,7 @@ impl OutputFiles {
         &self,
         file: &TransferFile,
         draft: Option<&Path>,
-        target: &Path,
+        target: &mut PathBuf,
     ) -> io::Result<()> {
         if let Some((job, command)) = self.command_of(file).zip(self.command.as_ref())
             && let Some(note) = job.make_room(draft, target)?
@@ -237,8 +237,9 @@ impl OutputFiles {
                 continue;
             }
             act_as(pending.user.as_ref(), || {
-                self.make_room(&pending.file, Some(&pending.path), &pending.destination)?;
-                fs::rename(&pending.path, &pending.destination)
+                let mut target = pending.destination.clone();
+                self.make_room(&pending.file, Some(&pending.path), &mut target)?;
+                fs::rename(&pending.path, target)
             })
             .map_err(|error| write_error(&pending.file, &error))?;
             touched.extend(
@@ -292,7 +293,7 @@ impl OutputFiles {
     }
 
     fn open_for(&mut self, file: &TransferFile) -> io::Result<File> {
-        let destination = resolve_symlinks(Path::new(&file.to));
+        let mut destination = resolve_symlinks(Path::new(&file.to));
         let existing = fs::metadata(&destination).ok();
         // In the spool, a change in place would count as damage.
         let must_replace = existing.is_none() || self.access.is_in_spool(&file.to);
@@ -328,7 +329,7 @@ impl OutputFiles {
             }
         }
         // Devices, pipes, and files with other hard links or owners are written in place.
-        self.make_room(file, None, &destination)?;
+        self.make_room(file, None, &mut destination)?;
         let handle = owner::open(None, &destination, OFlags::WRONLY | OFlags::TRUNC)?;
         // A pipe has a reader by now, which may be slow, so switch to blocking writes.
         rustix::fs::fcntl_setfl(&handle, OFlags::empty())?;
