@@ -134,7 +134,8 @@ impl VolumeInventory {
         Ok(Self::join(agents, listings, claims))
     }
 
-    /// Asks only the agents that have these claims. Its orphans mean nothing.
+    /// Asks the agents that have these claims, and the others of a small cluster. Its
+    /// orphans mean nothing unless all claims are wanted.
     async fn gather_claimed(
         ctx: &CliContext,
         limit: Duration,
@@ -150,7 +151,8 @@ impl VolumeInventory {
         let mut agents = Vec::new();
         if !claimed.is_empty() {
             agents = allotment_operator::node::agents(ctx).await?;
-            agents.retain(|it| claimed.contains(&it.id));
+            let is_small = agents.len() <= SMALL_CLUSTER_MAX;
+            agents.retain(|it| is_small || claimed.contains(&it.id));
         }
         let listings = listings(&agents, false, limit).await;
         Ok(Self::join(agents, listings, claims))
@@ -331,6 +333,10 @@ impl VolumeSelector {
 
 /// The maximum number of volumes that a warning names.
 const NAMED_MAX: usize = 10;
+/// A restored cluster knows nothing of later moves.
+pub(crate) const RESTORED_NOTE: &str = "apps return to the hosts that had their data at the time of the backup; if you have moved or restored a volume or a host path since, check that its app has the current copy";
+/// Up to this many agents are all asked for their volumes by `allot status`.
+const SMALL_CLUSTER_MAX: usize = 100;
 
 /// Whether `owner` has a volume whose data is gone.
 pub(crate) async fn is_missing(ctx: &CliContext, owner: &str) -> anyhow::Result<bool> {

@@ -180,6 +180,7 @@ async fn restore(ctx: &CliContext, file: PathBuf, data: Option<PathBuf>) -> anyh
         allotment_master::restore(&directory, bytes, "127.0.0.1:5050")
     });
     restored.await??;
+    output::note(crate::inventory::RESTORED_NOTE);
     output::done(
         ctx.output,
         json!({ "data": data.to_string_lossy() }),

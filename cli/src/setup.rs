@@ -282,6 +282,7 @@ pub(crate) async fn run(
     )?;
     if let Some(restored) = &restored {
         restore.finish(restored, &own_master).await?;
+        output::note(crate::inventory::RESTORED_NOTE);
     }
     let roles: Vec<&str> = plan.roles.iter().map(|unit| unit.name()).collect();
     let message = format!("{} runs {}", plan.name, roles.join(", "));

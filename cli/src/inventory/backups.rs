@@ -28,7 +28,7 @@ pub(crate) fn needs_backup(volume: &ListedVolume) -> bool {
             .is_some_and(|it| it.starts_with("/kubernetes/"))
 }
 
-/// Warnings about the volumes that have an owner, and are unusable or have no recent backup.
+/// Warnings about the volumes that have an owner, and are unusable, have a second copy or no recent backup.
 pub(crate) async fn problems(ctx: &CliContext) -> Vec<StatusProblem> {
     use ListedVolumeState::{Incomplete, Leaving, Missing};
     let Ok(all) = VolumeInventory::gather_claimed(ctx, TIMEOUT, |_| true).await else {
@@ -44,7 +44,18 @@ pub(crate) async fn problems(ctx: &CliContext) -> Vec<StatusProblem> {
         .volumes
         .iter()
         .filter(|it| [Missing, Leaving, Incomplete].contains(&it.state));
+    let orphans = BTreeSet::from_iter(
+        all.volumes
+            .iter()
+            .filter(|it| it.is_orphan)
+            .map(|it| &it.id),
+    );
     let warnings = [
+        warning(
+            all.volumes.iter().filter(|it| orphans.contains(&it.id)),
+            "have another copy that no app uses, which may be newer",
+            "see `allot volume list`; remove a stale copy with `allot volume rm --node`, or export a current one and import it with --replace",
+        ),
         warning(
             unusable,
             "are missing or partly moved",

@@ -111,7 +111,7 @@ async fn move_one(
     {
         if copy.state != ListedVolumeState::Incomplete {
             bail!(
-                "node {host} already has a volume {0}; if you do not need that data, destroy it with `allot volume rm '{0}' --node {host}`",
+                "node {host} already has a volume {0}; to replace its files, use `allot volume export` and `allot volume import --replace`, and if it is a stale copy that no app uses, `allot volume rm '{0}' --node {host}`",
                 copy.id
             );
         }
@@ -142,6 +142,15 @@ async fn move_one(
                 volume.id, volume.node
             )
         })?;
+    }
+    let is_awaited = all
+        .volumes
+        .iter()
+        .any(|it| it.id == volume.id && !it.claims.is_empty());
+    if volume.kind == ListedVolumeKind::Persistent && !is_awaited {
+        output::note(
+            "no app uses this volume; to give its files to one, use `allot volume export`, and `allot volume import APP FILE --replace`",
+        );
     }
     report(ctx, "moved", &ids(&volumes), host)
 }

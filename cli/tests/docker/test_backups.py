@@ -255,13 +255,15 @@ class Cluster(unittest.TestCase):
         path, away = DATA / "disk", DATA / "away"
         path.mkdir()
         away.mkdir()
-        host.run("mount", "-t", "tmpfs", "disk", str(away))
         host.run("mount", "--bind", str(away), str(path))
         allot("app", "import", project("logs", path), "--wait")
         wait_for_text("/logs/db", "/data/starts", "x\n")
         host.run("umount", "--lazy", str(path))
         allot("app", "restart", "/logs/db")
         wait_for_failure("/logs/db", f"no longer mounted at {path}")
+        allot("app", "import", project("dumps", path / "dumps"))
+        wait_for_failure("/dumps/db", f"no longer mounted at {path}")
+        allot("app", "rm", "/dumps/db", "--wait")
         host.run("mount", "--bind", str(away), str(path))
         allot("app", "restart", "/logs/db", "--force", "--wait")
         wait_for_text("/logs/db", "/data/starts", "x\nx\n")
@@ -272,7 +274,7 @@ class Cluster(unittest.TestCase):
         with agent("seven", host.ROOT / "seven"):
             self.assertIn("starts on two", allot("app", "import", project("copy", path), "--dry-run"))
         allot("node", "rm", "seven")
-        Path(wait_for_failure("/logs/db", r"or delete (\S+) to start empty")[1]).unlink()
+        Path(wait_for_failure("/logs/db", r"or delete (\S+) to start without")[1]).unlink()
         allot("app", "restart", "/logs/db", "--force", "--wait")
         wait_for_text("/logs/db", "/data/starts", "x\n")
         allot("app", "rm", "/logs/db", "--wait")
@@ -363,6 +365,41 @@ class Cluster(unittest.TestCase):
         for archive in ("with-agent.tar", "stopped.tar", "without.tar"):
             self.assertGreaterEqual(count_rows(unpacked(host.ROOT / archive)), acknowledged())
         allot("node", "rm", "one")
+
+
+class RestoredCluster(unittest.TestCase):
+    def daemons(self, data, *flags):
+        stack = ExitStack()
+        stack.enter_context(host.daemon(data, [ALLOT, "master", f"--data={host.ROOT / data}", *flags], "ready master"))
+        stack.enter_context(host.daemon(f"{data}-services", [ALLOT, "services"], "ready services"))
+        return stack
+
+    def test_a_registry_from_before_a_move_starts_no_service_on_an_empty_volume(self):
+        self.enterContext(image.served())
+        apps = {"/named/db": ("/data/starts", "had this volume's data"), "/kept": ("data/starts", "after a restore of the cluster")}
+        with self.daemons("first"):
+            self.enterContext(agent("old", host.ROOT / "old"))
+            allot("app", "import", project("named"), "--wait")
+            kept = app("/kept", "echo x >> data/starts; sleep 600") | {"constraints": []}
+            allot("app", "add", save("app.json", kept), "--wait")
+            for name, (path, _) in apps.items():
+                wait_for_text(name, path, "x\n")
+            allot("master", "backup", "old.backup")
+            self.enterContext(agent("new", host.ROOT / "new"))
+            for name in apps:
+                allot("app", "scale", name, 0, "--wait")
+                host.wait_until("the move", lambda name=name: attempt("volume", "move", name, "--to", "new")[0] == 0)
+        self.assertIn("check that its app has the current copy", allot("master", "restore", "old.backup", "--data", "second"))
+        with self.daemons("second", "--bootstrap"):
+            for name, (_, failure) in apps.items():
+                wait_for_failure(name, failure)
+                allot("app", "scale", name, 0, "--force", "--wait")
+            host.wait_until("the warning", lambda: "which may be newer" in attempt("status")[1])
+            for orphan in volumes("--orphans"):
+                allot("volume", "move", orphan["id"], "--node", "new", "--to", "old")
+            for name, (path, _) in apps.items():
+                allot("app", "scale", name, 1, "--wait")
+                wait_for_text(name, path, "x\nx\n")
 
 
 if __name__ == "__main__":

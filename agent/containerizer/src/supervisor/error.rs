@@ -271,7 +271,7 @@ pub(crate) enum VolumeProvisionError {
     )]
     MountNotPropagated { path: String },
     #[error(
-        "the host path {path} has no files, and its disk is no longer mounted at {}; mount it, or delete {} to start empty",
+        "the disk of the host path {path} is no longer mounted at {}; mount it, or delete {} to start without it",
         mount_point.display(), record.display()
     )]
     DiskUnmounted {

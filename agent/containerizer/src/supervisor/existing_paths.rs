@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use allotment_images::internal::EXISTING_PATHS_VARIABLE;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use ring::digest::{SHA256, digest};
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
 use super::error::VolumeProvisionError;
 use super::group_volumes::storage::is_mount_point;
@@ -17,7 +18,7 @@ use crate::spec::ContainerLaunch;
 use crate::spec::confinement::MountSource;
 use crate::spec::volumes::split_adoption;
 
-/// For each host path that is on a disk of its own, this has a link to the disk's mount point.
+/// This has a link to each mount point below which an exclusive app has written.
 const MOUNT_POINTS: &str = "meta/host-path-disks";
 
 /// Removes the variable, and looks only at host paths below the `allowed` ones. Blocks.
@@ -38,8 +39,17 @@ pub(super) fn check(
                 if allowed.iter().any(|it| Path::new(path).starts_with(it))
                     && !path.contains("..") =>
             {
+                // Any other task could create the directories that the app would then start in.
+                if let Some(mount_point) = missing_disk(work_dir, path) {
+                    let (path, record) = (path.clone(), disk_record(work_dir, &mount_point));
+                    return Err(VolumeProvisionError::DiskUnmounted {
+                        path,
+                        mount_point,
+                        record,
+                    });
+                }
                 if keeps_data && !volume.read_only {
-                    check_disk(work_dir, path)?;
+                    record_disk(work_dir, path);
                 }
                 if is_on_other_disk_for(launcher, path) == Some(true) {
                     return Err(VolumeProvisionError::MountNotPropagated { path: path.clone() });
@@ -62,51 +72,36 @@ pub(super) fn check(
     Ok(())
 }
 
-fn disk_record(work_dir: &Path, path: &str) -> PathBuf {
-    let name = digest(&SHA256, path.trim_end_matches('/').as_bytes());
+fn disk_record(work_dir: &Path, mount_point: &Path) -> PathBuf {
+    let name = digest(&SHA256, mount_point.as_os_str().as_encoded_bytes());
     (work_dir.join(MOUNT_POINTS)).join(BASE64_URL_SAFE_NO_PAD.encode(&name.as_ref()[..15]))
 }
 
+/// Only Linux 5.8 and later show a bind mount within one file system.
 fn is_mounted(path: &Path) -> bool {
-    is_mount_point(path).unwrap_or(false)
+    let status = statx(CWD, path, AtFlags::empty(), StatxFlags::empty());
+    status.is_ok_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+        || is_mount_point(path).unwrap_or(false)
 }
 
-/// The mount point of the disk that a host path was on, if that is gone and the path has no files.
+/// The mount point above a host path at which an app's disk was mounted, and no longer is.
 pub fn missing_disk(work_dir: &Path, path: &str) -> Option<PathBuf> {
-    let mount_point = fs::read_link(disk_record(work_dir, path)).ok()?;
-    // Listing it comes first, because that starts an automounter.
-    let is_empty = match fs::read_dir(path) {
-        Ok(mut entries) => entries.next().is_none(),
-        Err(error) => error.kind() == ErrorKind::NotFound,
-    };
-    (is_empty && !is_mounted(&mount_point)).then_some(mount_point)
+    let real = nearest_existing(path)?;
+    let mut above = real.ancestors().chain(Path::new(path).ancestors());
+    let found = above.find(|it| disk_record(work_dir, it).is_symlink() && !is_mounted(it));
+    found.map(Path::to_owned)
 }
 
-/// Fails if the disk of `path` is missing, and otherwise records it.
-fn check_disk(work_dir: &Path, path: &str) -> Result<(), VolumeProvisionError> {
-    let record = disk_record(work_dir, path);
-    if let Some(mount_point) = missing_disk(work_dir, path) {
-        let path = path.to_owned();
-        return Err(VolumeProvisionError::DiskUnmounted {
-            path,
-            mount_point,
-            record,
-        });
-    }
-    let existing = nearest_existing(path);
-    let mount_point = existing
-        .iter()
-        .flat_map(|it| it.ancestors())
-        .find(|it| is_mounted(it));
-    if mount_point != fs::read_link(&record).ok().as_deref() {
+fn record_disk(work_dir: &Path, path: &str) {
+    let real = nearest_existing(path).unwrap_or_default();
+    if let Some(mount_point) = real
+        .ancestors()
+        .find(|it| it.parent().is_some() && is_mounted(it))
+    {
         // A full work directory must not keep a service with its own disk from starting.
-        let _absent = fs::remove_file(&record);
-        let _unrecorded = mount_point.map(|it| {
-            fs::create_dir_all(work_dir.join(MOUNT_POINTS))
-                .and_then(|()| std::os::unix::fs::symlink(it, &record))
-        });
+        let _known_or_unwritten = fs::create_dir_all(work_dir.join(MOUNT_POINTS))
+            .and_then(|()| symlink(mount_point, disk_record(work_dir, mount_point)));
     }
-    Ok(())
 }
 
 /// The real path of `path`, or of the directory in which it would be created.

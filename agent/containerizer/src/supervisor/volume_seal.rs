@@ -28,7 +28,7 @@ pub enum SealError {
     )]
     Leaving(PathBuf),
     #[error(
-        "the volume {0} is incomplete; run the interrupted `allot volume import` or `move` again"
+        "the volume {0} is incomplete; run the interrupted `allot volume import` or `move` again; after a restore of the cluster, scale its owner to 0, and move the copy from `allot volume list --orphans` back here"
     )]
     Incomplete(PathBuf),
     #[error("cannot access the volume's seal: {0}")]

@@ -146,7 +146,11 @@ impl VolumeSettings {
         let mut response = FindDataResponse::default();
         for source in request.sources {
             // The service must wait for that disk, and not start empty on another agent.
-            if missing_disk(&self.work_dir, &source).is_some() {
+            let is_allowed = self
+                .host_paths
+                .iter()
+                .any(|it| Path::new(&source).starts_with(it));
+            if is_allowed && missing_disk(&self.work_dir, &source).is_some() {
                 response.with_data.push(source);
                 continue;
             }

@@ -9,6 +9,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use allotment_images::remove::remove_all;
+use allotment_proto::allot::VolumeSeal;
 use nix::unistd::{getegid, geteuid};
 
 use super::super::destroyed_volumes::DestroyedVolume;
@@ -35,10 +36,19 @@ pub fn restore_volume(work_dir: &Path, directory: &str) -> io::Result<()> {
         false => volume.is_dir(),
     };
     if has_data {
-        Ok(())
-    } else {
-        make_volume(work_dir, directory)
+        return Ok(());
     }
+    // A registry from before a move still has the volume here, and its owner must not start empty.
+    if DestroyedVolume::list(work_dir)
+        .iter()
+        .any(|it| it.original == volume)
+    {
+        let locked = volume_seal::LockedVolume::lock(work_dir.to_owned(), volume);
+        locked
+            .map_err(io::Error::other)?
+            .set_seal(VolumeSeal::Incomplete)?;
+    }
+    make_volume(work_dir, directory)
 }
 
 /// Ensures that a volume's directory and marker exist, even after a crash.
