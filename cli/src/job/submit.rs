@@ -136,7 +136,7 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
         Some(_) => with_index(written, PROC_PLACEHOLDER),
         None => written.to_owned(),
     };
-    let mut fixed_paths = None;
+    let (mut fixed_paths, stream_files) = (None, [args.stdout.clone(), args.stderr.clone()]);
     for (field, path) in [
         (PathField::Output, &args.stdout),
         (PathField::Error, &args.stderr),
@@ -218,6 +218,13 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
     let lacks_project = may_have_project && sent.is_none();
     if let Some(sent) = sent {
         sent.note_variables(&job.env);
+        let streams = stream_files.iter().flatten();
+        for file in streams.filter(|it| sent.texts.has_path(it.strip_prefix(".").unwrap_or(it))) {
+            output::note(&format!(
+                "the command mentions {0}, but its output goes there only when it has ended, so it can see only an earlier version; redirect it inside the command, as in sh -c 'COMMAND > {0}'",
+                file.display()
+            ));
+        }
         let submitted_ns = (args.schedule.schedule.as_ref()).map_or(sent.submitted_ns, |_| 0);
         let project = JobProject::new(sent.snapshot.manifest.id(), submitted_ns, sent.grant.start);
         job.uris.push(project.to_uri());

@@ -13,7 +13,7 @@ use allotment_projects::choice::{ProjectChoice, ProjectRequest};
 use allotment_projects::command::{NamedPaths, mentioned};
 use allotment_projects::format_size;
 use allotment_projects::internal::{
-    AccessNote, followed_links, lacks_results, mention_notes, mentioned_variables, origin_of,
+    AccessNote, CommandTexts, followed_links, lacks_results, mention_notes, origin_of,
 };
 use allotment_projects::omission::OmissionCause;
 use allotment_projects::selection::{ProjectError, Selection};
@@ -226,14 +226,17 @@ pub(crate) struct SentProject {
     pub(crate) named: BTreeSet<PathBuf>,
     /// Whether its command may need something else.
     has_note: bool,
-    /// The variables of this process that its command reads.
-    variables: BTreeSet<String>,
+    pub(crate) texts: CommandTexts,
 }
 
 impl SentProject {
     /// Names the variables that the command would have locally, and that are not among the `passed`.
     pub(crate) fn note_variables(&self, passed: &BTreeMap<String, String>) {
-        let missing = self.variables.iter().filter(|it| !passed.contains_key(*it));
+        let missing = self
+            .texts
+            .variables()
+            .into_iter()
+            .filter(|it| !passed.contains_key(it));
         let flags = Vec::from_iter(missing.map(|it| format!("--env {it}")));
         if !flags.is_empty() {
             output::note(&format!(
@@ -298,7 +301,7 @@ async fn send_once(
         return Ok(None);
     };
     let followed = followed_links(&selection).clone();
-    let variables = mentioned_variables(&selection).clone();
+    let texts = CommandTexts::of(&selection);
     let snapshot = take_snapshot(selection)?;
     if let Some(run) = PendingRun::abandoned(|it| it.root == snapshot.root).last() {
         output::note(&format!(
@@ -329,7 +332,7 @@ async fn send_once(
         followed,
         named: request.named.paths.clone(),
         has_note,
-        variables,
+        texts,
     }))
 }
 

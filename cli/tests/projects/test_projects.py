@@ -149,6 +149,22 @@ class Commands(Cluster):
                 printed, said = self.sh(f"cd {place}; allot job run --wait --stdout log -- sh both.sh {run} >&2; cat log* | grep -c ' {run}'")
                 self.assertEqual((printed, "log.~" in said), ("2\n", True), said)
 
+    def test_streams_in_ignored_directories_are_results_that_their_own_job_cannot_read(self):
+        self.write(".gitignore", "runs/\n")
+        self.write("go.sh", "mkdir -p runs/$1; echo $1; test $1 = 2 || touch runs/$1/model")
+        self.write("last.sh", "tail -1 log || :")
+        for place, setup in zip(self.places(), [":", "mkdir -p runs/1 runs/2"], strict=True):
+            printed, said = self.sh(f"""cd {place}; {setup}; allot job run --wait --array 1-2 --stdout runs/%a/out -- sh go.sh %a >&2
+                allot run --project . -- sh -c 'cat runs/*/out'""")
+            self.assertEqual((printed, "several runs" in said, "mentions" in said), ("1\n2\n", False, False), said)
+        self.assertIn("mentions log, but its output goes there only", self.sh("allot job run --wait --stdout log -- sh last.sh")[1])
+
+    def test_a_resumed_map_says_that_its_script_has_changed(self):
+        self.write("go.sh", "echo $1")
+        resume = "allot map --joblog jobs --resume sh go.sh ::: 1"
+        self.assertNotIn("has changed", self.sh(f"{resume}; {resume} 2")[1])
+        self.assertIn("go.sh has changed since the last run", self.sh(f"sleep 0.1; echo : >> go.sh; {resume} 2 3")[1])
+
     def test_a_command_hears_of_the_variables_and_the_held_jobs_files_that_it_lacks(self):
         for script, is_read in [("echo $LIMIT", True), ("LIMIT=${LIMIT:-0}", True), ("true os.environ['LIMIT']", True), ("LIMIT=1; echo $LIMIT $LIMITS $HOME", False)]:
             self.write("go.sh", script)

@@ -68,7 +68,7 @@ impl ProjectRequest {
         if let Some(selection) = &mut choice.selection {
             let mentioned = Mentions::find(selection, &self.current, &self.named);
             selection.mentioned = mentioned.absolute;
-            (selection.notes, selection.variables) = (mentioned.notes, mentioned.variables);
+            (selection.notes, selection.texts) = (mentioned.notes, mentioned.texts);
             selection.collation = mentioned.collation;
             selection.access_program = mentioned.access_program;
             choice.note = choice

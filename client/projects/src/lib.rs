@@ -77,15 +77,14 @@ pub mod internal {
     pub use crate::open_files::{written_file_below, written_inodes, written_maps_below};
     pub use crate::origin::{DirectoryIdentity, ProjectOrigin, boot_id};
     pub use crate::place::{PLACE_FILE, ProjectPlace, origin_of};
-    pub use crate::result_mark::{mark_result, result_origin};
+    pub use crate::result_mark::{mark_directories, mark_result, result_origin};
     pub use crate::results::{ResultDelivery, ResultDirectory};
     pub use crate::resume::{INTERRUPTED_FILE, RESUMED_FILE, resume};
-    pub use crate::scripts::{MENTIONED_MAX, is_in_tmp, mention_notes};
+    pub use crate::scripts::{CommandTexts, MENTIONED_MAX, is_in_tmp, mention_notes};
     pub use crate::size::lacks_results;
     pub use crate::tracked::{
         FileVersion, TIME_SHIFT_NS, TrackedTree, WHOLE, contents_of, open_result,
     };
-    pub use crate::variables::mentioned_variables;
     pub use crate::watch::DirectoryWatcher;
 }
 

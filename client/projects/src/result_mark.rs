@@ -101,6 +101,16 @@ pub fn mark_result(path: &Path, origin: &ResultOrigin) {
     }
 }
 
+/// Marks the directories between `root` and such a file, so that a snapshot looks for it there.
+pub fn mark_directories(root: &Path, file: &Path, origin: &ResultOrigin) {
+    let below = file.ancestors().skip(1);
+    for directory in below.take_while(|it| it.starts_with(root) && *it != root) {
+        if let Ok(directory) = File::open(directory) {
+            write_on_directory(&directory, Some(origin));
+        }
+    }
+}
+
 /// The label and the submission time of the task that has delivered the file, unless somebody has
 /// changed it since.
 pub fn result_origin(path: &Path) -> Option<(String, u64)> {

@@ -4,6 +4,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
 use crate::collation::collation_for;
 use crate::command::NamedPaths;
@@ -60,8 +61,29 @@ pub(crate) struct Mentions {
     pub(crate) collation: Option<String>,
     /// What it uses in the project, but does not get.
     pub(crate) notes: Vec<String>,
-    /// Those of this process.
-    pub(crate) variables: BTreeSet<String>,
+    pub(crate) texts: CommandTexts,
+}
+
+/// A command's line and its scripts.
+#[derive(Debug, Clone, Default)]
+pub struct CommandTexts(Arc<[Vec<u8>]>);
+
+impl CommandTexts {
+    pub fn of(selection: &Selection) -> Self {
+        selection.texts.clone()
+    }
+
+    /// The variables of this process that they read.
+    pub fn variables(&self) -> BTreeSet<String> {
+        let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+        crate::variables::read_by(&self.0, names)
+    }
+
+    /// Whether they have a word that is this relative path.
+    pub fn has_path(&self, path: &Path) -> bool {
+        let mut words = self.0.iter().flat_map(|it| it.split(|it| !is_in_path(it)));
+        words.any(|it| it.strip_prefix(b"./").unwrap_or(it) == path.as_os_str().as_bytes())
+    }
 }
 
 fn is_in_path(byte: &u8) -> bool {
@@ -162,9 +184,7 @@ impl Mentions {
             return Self::default();
         };
         let texts = texts(selection, start.as_os_str().as_bytes(), named);
-        let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
         Self {
-            variables: crate::variables::read_by(&texts, names),
             collation: collation_for(&texts),
             notes: Vec::from_iter(
                 pattern_note(&texts, selection, start)
@@ -179,6 +199,7 @@ impl Mentions {
                     .flat_map(|it| it.split(|it| !it.is_ascii_alphanumeric()));
                 words.any(|it| it == name.as_bytes())
             }),
+            texts: CommandTexts(texts.into()),
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::files::{self, FileStamp, as_path};
 use crate::ignore_files::{IgnoreFiles, IgnoreVerdict};
 use crate::manifest::ManifestError;
 use crate::omission::{self, OmissionCause};
+use crate::scripts::CommandTexts;
 pub use crate::size::ExcessiveSize;
 use crate::{ENTRIES_MAX, PROJECT_LEN_MAX, journals, result_mark};
 
@@ -81,8 +82,7 @@ pub struct Selection {
     pub(crate) collation: Option<String>,
     /// On what its command mentions in the project, but does not get.
     pub(crate) notes: Vec<String>,
-    /// The user's variables that its command reads.
-    pub(crate) variables: BTreeSet<String>,
+    pub(crate) texts: CommandTexts,
 }
 
 /// The rules of each directory that was listed.
@@ -220,7 +220,7 @@ impl Selection {
             access_program: None,
             collation: None,
             notes: Vec::new(),
-            variables: BTreeSet::new(),
+            texts: CommandTexts::default(),
         }
     }
 

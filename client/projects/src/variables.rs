@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::selection::Selection;
-
 /// A note names at most this many.
 const NAMES_MAX: usize = 10;
 /// They describe a machine or a login, so a task has its own or needs none.
@@ -73,9 +71,4 @@ pub(crate) fn read_by(texts: &[Vec<u8>], names: impl Iterator<Item = String>) ->
     };
     let read = BTreeSet::from_iter(names.filter(is_users).filter(is_read));
     read.into_iter().take(NAMES_MAX).collect()
-}
-
-/// The variables of this process that the command of a selection reads.
-pub const fn mentioned_variables(selection: &Selection) -> &BTreeSet<String> {
-    &selection.variables
 }

@@ -98,7 +98,7 @@ pub async fn fetch(
                 missing.insert(job.directory.clone());
             }
             let fetched = resuming(queue, batch, async |batch, _| {
-                spool::fetch(batch, job.fetched, &mut *newer.lock().await).await
+                spool::fetch(batch, &job.fetched, &mut *newer.lock().await).await
             });
             let refusal = match fetched.await {
                 Err(error) if error.is::<std::io::Error>() => {
@@ -197,10 +197,10 @@ pub async fn fetch_unfinished(
                 report.other_hosts.insert(other.clone());
                 continue;
             }
-            let mut fetched = spool::fetch(batch, job.into(), &mut newer).await;
+            let mut fetched = spool::fetch(batch, &job.into(), &mut newer).await;
             for _ in 1..ATTEMPTS {
                 if fetched.is_err() {
-                    fetched = spool::fetch(batch, job.into(), &mut newer).await;
+                    fetched = spool::fetch(batch, &job.into(), &mut newer).await;
                 }
             }
             match fetched {

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use allotment_files::internal::{Draft, sync_directory};
 use allotment_framework_sdk::runtime;
 use allotment_projects::delivery::ResultOrigin;
-use allotment_projects::internal::{mark_result, result_origin};
+use allotment_projects::internal::{mark_directories, mark_result, result_origin};
 use allotment_proto::internal::allot::{JobDelivery, JobView};
 use anyhow::Context as _;
 
@@ -25,9 +25,10 @@ const SUCCESS: &str = "success";
 const FAILURE: &str = "failure";
 
 /// The job whose files are being downloaded.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) struct FetchedJob {
     pub(super) key: JobKey,
+    directory: PathBuf,
     submitted: Option<SystemTime>,
     pub(super) ended: Option<SystemTime>,
     has_failed: bool,
@@ -55,6 +56,7 @@ impl From<&JobView> for FetchedJob {
             .map(|it| UNIX_EPOCH + Duration::from_nanos(it));
         Self {
             key: JobKey { cluster, proc },
+            directory: job.initial_dir.clone().into(),
             submitted: submitted.or_else(|| time(job.submitted_at)),
             ended: job.ended_at.and_then(time),
             has_failed: !job.success(),
@@ -67,6 +69,7 @@ impl From<&CommandStreams> for FetchedJob {
     fn from(streams: &CommandStreams) -> Self {
         Self {
             key: streams.job(),
+            directory: streams.directory.clone().into(),
             submitted: Some(UNIX_EPOCH + Duration::from_nanos(streams.submitted_ns)),
             ended: None,
             has_failed: streams.has_failed,
@@ -107,7 +110,7 @@ impl FetchedJob {
     /// As on a shared file system, the later version has the name. The other one is kept beside it,
     /// unless it is older than the submission, not edited, and no better than the job's. `is_equal`
     /// compares the contents, and is called only if they matter.
-    fn placement(self, existing: ExistingFile, is_equal: impl FnOnce() -> bool) -> Placement {
+    fn placement(&self, existing: ExistingFile, is_equal: impl FnOnce() -> bool) -> Placement {
         let modified = existing.modified;
         let is_after_end = |margin| self.ended.is_some_and(|at| modified > at + margin);
         if existing.is_from_successor || existing.margin.is_some_and(is_after_end) {
@@ -127,7 +130,7 @@ impl FetchedJob {
 
     /// Applies [`Self::placement`] to the file at `target`, and says why it would be set aside.
     fn examine(
-        self,
+        &self,
         draft: Option<&Path>,
         target: &Path,
         margin: Option<Duration>,
@@ -161,7 +164,7 @@ impl FetchedJob {
 
     /// Gives the file at `target` another name, or a copy if it is about to be rewritten in place.
     /// Returns the end of a note.
-    fn set_aside(self, target: &Path, why: &str, is_copied: bool) -> io::Result<String> {
+    fn set_aside(&self, target: &Path, why: &str, is_copied: bool) -> io::Result<String> {
         let aside = reserve_name(target, &format!("before-{}", self.key))?;
         let kept = match is_copied {
             true => fs::copy(target, &aside).map(drop),
@@ -177,7 +180,7 @@ impl FetchedJob {
     /// Prepares `target` for a stream that the queue has written to `draft`, or will write in place. A
     /// draft may get another target. Returns a note if both versions are kept.
     pub(crate) fn make_room(
-        self,
+        &self,
         draft: Option<&Path>,
         target: &mut PathBuf,
     ) -> io::Result<Option<String>> {
@@ -210,17 +213,19 @@ impl FetchedJob {
     }
 
     /// Marks a complete stream, so that a later job can tell whether it was edited.
-    pub(crate) fn mark(self, stream: &Path) {
+    pub(crate) fn mark(&self, stream: &Path) {
         if self.keeps_edits {
             let label = if self.has_failed { FAILURE } else { SUCCESS };
             mark_result(
                 stream,
                 &ResultOrigin::new(label.to_owned(), self.submitted_ns()),
             );
+            let of_results = ResultOrigin::new(self.key.to_string(), self.submitted_ns());
+            mark_directories(&self.directory, stream, &of_results);
         }
     }
 
-    fn submitted_ns(self) -> u64 {
+    fn submitted_ns(&self) -> u64 {
         let since_epoch = self
             .submitted
             .and_then(|it| it.duration_since(UNIX_EPOCH).ok());
@@ -258,7 +263,7 @@ impl NewerFiles {
     /// Commits the complete and synced `draft`, which `job` has written for `target`.
     pub(super) fn place(
         &mut self,
-        job: FetchedJob,
+        job: &FetchedJob,
         mut draft: Draft,
         target: &Path,
     ) -> io::Result<()> {
@@ -412,6 +417,7 @@ mod tests {
                     cluster: 1,
                     proc: 0,
                 },
+                directory: PathBuf::new(),
                 submitted: Some(at(10)),
                 ended: Some(at(20)),
                 has_failed: facts.contains("failed"),

@@ -138,7 +138,7 @@ pub(super) async fn send_rows(
 /// job belongs to another user.
 pub(crate) async fn fetch(
     batch: &mut BatchConnection,
-    job: FetchedJob,
+    job: &FetchedJob,
     newer: &mut NewerFiles,
 ) -> anyhow::Result<Option<tonic::Status>> {
     let mut request = tonic::Request::new(ShowJobRequest {
@@ -175,7 +175,7 @@ fn create_directory(path: &Path, mode: u32, newer: &mut NewerFiles) -> io::Resul
 /// `pending` is the draft of the file whose last chunk has not arrived.
 fn write_chunk(
     piece: &FilePiece,
-    job: FetchedJob,
+    job: &FetchedJob,
     pending: &mut Option<Draft>,
     newer: &mut NewerFiles,
 ) -> io::Result<()> {

@@ -274,7 +274,7 @@ async fn transfer_data(
     let (mut newer, mut remarks) = (NewerFiles::default(), FetchRemarks::default());
     let download = async {
         for (job, _) in &completed {
-            let refused = spool::fetch(&mut batch, job.into(), &mut newer).await?;
+            let refused = spool::fetch(&mut batch, &job.into(), &mut newer).await?;
             if let Some(status) = refused.filter(|_| !args.positional.is_empty()) {
                 return Err(batch.call_error(&status));
             }

@@ -277,7 +277,7 @@ impl OutputFiles {
         };
         if let Some(job) = self.command_of(&file) {
             let draft = self.written.last().filter(|it| it.file.to == file.to);
-            let path = draft.map_or(Path::new(&file.to), |it| &it.path);
+            let path = draft.map_or_else(|| Path::new(&file.to), |it| &it.path);
             let _unmarked = act_as(self.access.user_for(&file.to), || {
                 job.mark(path);
                 Ok(())

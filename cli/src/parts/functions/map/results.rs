@@ -85,6 +85,26 @@ pub(super) struct MapResults {
     n_earlier: u64,
 }
 
+/// A resumed map skips its finished items, also if its script has changed.
+fn note_edits_since(joblog: &Path, project: &SentProject) {
+    let modified = |path: &Path| {
+        path.metadata()
+            .ok()
+            .filter(|it| it.is_file())?
+            .modified()
+            .ok()
+    };
+    if let Some(logged) = modified(joblog)
+        && let Some(edited) = project.named.iter().find(|it| modified(it) > Some(logged))
+    {
+        output::note(&format!(
+            "{} has changed since the last run, but finished items keep their results; to repeat them, delete {}",
+            edited.display(),
+            joblog.display()
+        ));
+    }
+}
+
 impl MapResults {
     /// Also returns the items that need not run.
     pub(super) fn new(
@@ -102,6 +122,9 @@ impl MapResults {
             let resumes = args.resume || args.replay;
             let is_success =
                 |code| resumes && args.success_codes.iter().any(|it| i32::from(*it) == code);
+            project
+                .filter(|_| resumes)
+                .inspect(|it| note_edits_since(path, it));
             let (log, done) = JobLog::open(path, resumes || appended.is_some(), is_success)?;
             (joblog, finished) = (Some(log), done);
         }
