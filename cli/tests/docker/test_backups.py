@@ -305,6 +305,21 @@ class Cluster(unittest.TestCase):
             allot("app", "rm", "/back/db", "--wait")
         allot("node", "rm", "eight")
 
+    def test_a_reader_that_is_pinned_elsewhere_has_a_note_and_draws_no_writer_to_its_copy(self):
+        allot("app", "import", project("main"), "--wait")
+        wait_for_text("/main/db", "/data/starts", "x\n")
+        reader = {"image": image.name("plain"), "command": ["sleep", "600"], "stop_grace_period": "0s", "volumes": ["main_data:/data:ro"]}
+        file = {"name": "view", "services": {"rd": reader}, "volumes": {"main_data": {"external": True}}}
+        allot("app", "import", save("view.yml", file), "--wait")
+        with agent("nine", host.ROOT / "nine"):
+            reader["deploy"] = {"placement": {"constraints": ["node.hostname == nine"]}}
+            self.assertIn("runs on nine, so it gets an empty or stale copy", allot("app", "import", save("view.yml", file), "--wait"))
+            allot("app", "rm", "/main/db", "--wait")
+            allot("app", "import", project("renamed", name="main_data"), "--wait")
+            wait_for_text("/renamed/db", "/data/starts", "x\nx\n")
+            allot("app", "rm", "/view/rd", "--wait")
+        allot("node", "rm", "nine")
+
     def test_a_new_service_hears_that_two_hosts_have_its_volume(self):
         (host.ROOT / "starts").write_text("x\n")
         host.run("tar", "-cf", f"{host.ROOT}/plain.tar", "-C", str(host.ROOT), "starts")

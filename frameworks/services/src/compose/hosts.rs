@@ -183,8 +183,9 @@ pub(super) fn place(
         for source in service.mounted_sources() {
             note_loss(service, &source, project, notes);
             note_copies(service, &source, project, notes);
-            if !service.has_had(&source, project) {
-                check_source(service, &source, project, notes)?;
+            match service.has_had(&source, project) {
+                true => note_separation((service, services), &source, project, notes),
+                false => check_source(service, &source, project, notes)?,
             }
         }
     }
@@ -308,6 +309,43 @@ fn note_copies(
             "services.{}: {} each have files in {source}, which may differ; check that it starts where the current ones are",
             service.name,
             present.hosts(&filled)
+        ));
+    }
+}
+
+/// Says that a constraint, its own or that of the writer, keeps a service from a source that it has had.
+fn note_separation(
+    (service, all): (&ComposeService, &[ComposeService]),
+    source: &LocalSource,
+    project: &Project<'_>,
+    notes: &ComposeWarnings,
+) {
+    let present = project.present;
+    let pinned = |it: &ComposeService| {
+        Some(present.select(|agent| it.host.as_ref() == Some(&agent.host)))
+            .filter(|it| !it.is_empty())
+    };
+    let writers = all
+        .iter()
+        .filter(|it| it.written_sources().any(|it| it.overlaps(source)));
+    let current = Agents::from_iter(writers.filter_map(pinned).flatten());
+    let current = if current.is_empty() {
+        present.holders(source)
+    } else {
+        current
+    };
+    let own = pinned(service).or_else(|| Some(service.own_tie(project)?.agents));
+    if let Some(own) = own.filter(|it| !it.is_empty() && it.is_disjoint(&current))
+        && !current.is_empty()
+        && !present.is_shared(source)
+        && !service.is_global()
+        && !service.has_copy_per_host(source, project)
+    {
+        notes.add(format!(
+            "services.{} runs on {}, so it gets an empty or stale copy of {source}, which is on {}; pin it there, and move its other volumes",
+            service.name,
+            present.hosts(&own),
+            present.hosts(&current)
         ));
     }
 }
@@ -450,8 +488,14 @@ fn place_together(
         .iter_mut()
         .filter(|it| it.own_tie(project).is_none())
     {
+        // The label restarts nothing by itself.
+        let app = present.apps.get(&label(&service.name));
+        let restart = match app.is_some_and(|it| it.has_tasks) {
+            true => "; if it keeps running elsewhere, `allot app restart` moves it",
+            false => "",
+        };
         notes.add(format!(
-            "services.{} starts on {hosts}, where {data} is",
+            "services.{} starts on {hosts}, where {data} is{restart}",
             service.name
         ));
         service.default_label(DATA_HOSTS, &names.join(","));

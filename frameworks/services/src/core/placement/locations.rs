@@ -295,6 +295,7 @@ impl ServicesCore {
                 .get(&app.id)
                 .iter()
                 .flat_map(|it| &it.locations)
+                .filter(|it| !it.is_abandoned_by(app))
                 .map(|it| it.agent.as_str()),
         );
         let mounted = app.mounted_sources();

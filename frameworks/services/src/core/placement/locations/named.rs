@@ -47,6 +47,14 @@ impl<'a> NamedVolumeCopy<'a> {
     }
 }
 
+/// The apps that have one named volume.
+#[derive(Default)]
+struct VolumeUsers<'a> {
+    writers: Vec<&'a AppDataRecord>,
+    readers: Vec<&'a AppDataRecord>,
+    deleted: Vec<&'a AppDataRecord>,
+}
+
 impl DataLocation {
     fn agent_of(&self, name: &str) -> &str {
         self.moved.get(name).unwrap_or(&self.agent)
@@ -153,31 +161,42 @@ impl ServicesCore {
     }
 
     /// The agents and hosts on which this host user's apps need each named volume. Other copies may be
-    /// stale.
+    /// stale, and so may that of a reader: its writers come first, and then the one that was deleted last.
     pub(in crate::core) fn needed_copies(
         &self,
         host_user: &str,
     ) -> BTreeMap<String, BTreeMap<String, String>> {
-        let mut copies: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
-        for (id, record) in self
-            .data_records
-            .iter()
-            .filter(|(_, it)| it.host_user.as_deref() == Some(host_user))
-        {
-            let names = record.sources.iter().filter_map(LocalSource::volume_name);
-            for name in names.filter(|name| {
-                self.apps
-                    .get(id)
-                    .is_some_and(|it| it.spec.mounts_named(name))
-            }) {
-                let agents = record
-                    .locations
-                    .iter()
-                    .map(|it| (it.agent_of(name).to_owned(), it.host.clone()));
-                copies.entry(name.to_owned()).or_default().extend(agents);
+        let mut users: BTreeMap<&str, VolumeUsers<'_>> = BTreeMap::new();
+        let records = self.data_records.iter();
+        for (id, record) in records.filter(|(_, it)| it.host_user.as_deref() == Some(host_user)) {
+            let app = self.apps.get(id).map(|it| &it.spec);
+            let written = app.map(|it| it.written_sources()).unwrap_or_default();
+            for source in &record.sources {
+                let Some(name) = source.volume_name() else {
+                    continue;
+                };
+                let users = users.entry(name).or_default();
+                match app {
+                    Some(_) if written.contains(source) => users.writers.push(record),
+                    Some(app) if app.mounts_named(name) => users.readers.push(record),
+                    None if !record.locations.is_empty() => users.deleted.push(record),
+                    _ => {}
+                }
             }
         }
-        copies
+        let copies = users.into_iter().filter_map(|(name, users)| {
+            let last = users.deleted.into_iter().max_by_key(|it| it.deleted_at);
+            let last = Vec::from_iter(last.filter(|_| !users.readers.is_empty()));
+            let has_location =
+                |all: &Vec<&AppDataRecord>| all.iter().any(|it| !it.locations.is_empty());
+            let records = [users.writers, last, users.readers]
+                .into_iter()
+                .find(has_location)?;
+            let locations = records.into_iter().flat_map(|it| &it.locations);
+            let agents = locations.map(|it| (it.agent_of(name).to_owned(), it.host.clone()));
+            Some((name.to_owned(), agents.collect()))
+        });
+        copies.collect()
     }
 
     /// Lets the apps that have a named volume follow it to another agent. Without one, those that have
