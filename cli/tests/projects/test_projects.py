@@ -163,7 +163,7 @@ class Commands(Cluster):
         self.write("go.sh", "echo $1")
         resume = "allot map --joblog jobs --resume sh go.sh ::: 1"
         self.assertNotIn("has changed", self.sh(f"{resume}; {resume} 2")[1])
-        self.assertIn("go.sh has changed since the last run", self.sh(f"sleep 0.1; echo : >> go.sh; {resume} 2 3")[1])
+        self.assertIn("go.sh is new or has changed since the last run", self.sh(f"sleep 0.1; echo : >> go.sh; {resume} 2 3")[1])
 
     def test_a_command_hears_of_the_variables_and_the_held_jobs_files_that_it_lacks(self):
         for script, is_read in [("echo $LIMIT", True), ("LIMIT=${LIMIT:-0}", True), ("true os.environ['LIMIT']", True), ("LIMIT=1; echo $LIMIT $LIMITS $HOME", False)]:
@@ -212,10 +212,12 @@ class Commands(Cluster):
 
     def test_a_script_hears_of_an_ignored_match_and_of_git_but_not_of_its_own_files(self):
         self.write(".gitignore", "*.csv\n*.tmp\n")
-        self.sh("git init -q; touch b.csv; mkdir src notes ../notes")
+        self.sh("git init -q; mkdir -p src notes ../notes runs/1; touch b.csv runs/1/result.csv")
         for script, note in [
             ("cat *.csv | wc -l", "add `!/*.csv`"),
+            ("cat runs/*/result.csv | wc -l", "runs/1/result.csv is left out; if it reads such files, add `!/runs/`"),
             ("echo $(git rev-parse HEAD)", "has no repository"),
+            ("git ls-files | wc -l", "has no repository"),
             ("rm -f *.csv; echo digit log; cd src; ls ../notes", None),
             ("echo 'notes written' '..'", None),
         ]:

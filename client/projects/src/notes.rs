@@ -30,14 +30,14 @@ pub enum ResultNote {
     Outside(PathBuf, PathBuf),
     #[error("{} stays, because your journal beside it would damage the command's version, which is {}; close the database before you submit", .0.display(), .1.display())]
     Journal(PathBuf, PathBuf),
-    #[error("{} is {}; its earlier version stays in {} for {KEPT_DAYS} days{}{}", path.display(), if *is_deleted { "deleted" } else { "replaced" }, kept.display(), with_others(*n_others), without(unseen.as_deref()))]
+    #[error("{} is {}; its earlier version stays in {} for {KEPT_DAYS} days{}{}", path.display(), if *is_deleted { "deleted" } else { "replaced" }, kept.display(), with_others(*n_others), without(unseen))]
     Replaced {
         path: PathBuf,
         is_deleted: bool,
         n_others: usize,
         kept: PathBuf,
-        /// One of them that the command did not get.
-        unseen: Option<PathBuf>,
+        /// Those of them that the command did not get.
+        unseen: Vec<String>,
     },
     #[error("several commands wrote the same {}, each in its own copy; if they append to it or count in it, give each a file of its own", .0.display())]
     MadeTwice(PathBuf),
@@ -95,9 +95,10 @@ fn with_others(n: usize) -> String {
     }
 }
 
-fn without(unseen: Option<&Path>) -> String {
-    unseen.map(Path::display).map_or_else(String::new, |path| {
-        format!("; the command did not get {path}, so if it should add to that, restore it and add `!/{path}` to .allotignore, or pass `--project .` if none was sent")
+fn without(unseen: &[String]) -> String {
+    unseen.first().map_or_else(String::new, |path| {
+        let all = enumerate(unseen, NOTES_MAX);
+        format!("; the command did not get {all}, so if it should add to that, restore it and add `!/{path}` to .allotignore, or pass `--project .` if none was sent")
     })
 }
 
@@ -133,7 +134,7 @@ impl ResultReport {
             is_deleted,
             n_others: 0,
             kept,
-            unseen: None,
+            unseen: Vec::new(),
         };
         self.notes.insert(0, note);
     }
@@ -141,7 +142,7 @@ impl ResultReport {
     /// Adds to that note that the command did not get a version that it has replaced.
     pub(crate) fn note_unseen(&mut self, path: &Path) {
         if let Some(ResultNote::Replaced { unseen, .. }) = self.notes.first_mut() {
-            unseen.get_or_insert_with(|| path.to_owned());
+            unseen.push(path.display().to_string());
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::path::Path;
 
-use rustix::fs::{FileType, OFlags, XattrFlags};
+use rustix::fs::{FileType, Mode, OFlags, XattrFlags};
 
 use crate::delivery::ResultOrigin;
 use crate::digest::read_chunks;
@@ -105,8 +105,12 @@ pub fn mark_result(path: &Path, origin: &ResultOrigin) {
 pub fn mark_directories(root: &Path, file: &Path, origin: &ResultOrigin) {
     let below = file.ancestors().skip(1);
     for directory in below.take_while(|it| it.starts_with(root) && *it != root) {
-        if let Ok(directory) = File::open(directory) {
-            write_on_directory(&directory, Some(origin));
+        if let Ok(directory) = rustix::fs::open(
+            directory,
+            OFlags::DIRECTORY | OFlags::CLOEXEC,
+            Mode::empty(),
+        ) {
+            write_on_directory(&directory.into(), Some(origin));
         }
     }
 }

@@ -30,8 +30,17 @@ const UPWARD_IDIOMS: [&str; 9] = [
 ];
 /// And with one of these, the home directory.
 const HOME_IDIOMS: [&str; 5] = ["\"HOME\"", "'HOME'", "\"~\"", "'~'", ".home()"];
-/// Programs record their revision with these.
-const GIT_QUERIES: [&str; 5] = ["describe", "diff", "log", "rev-parse", "status"];
+/// Programs record their revision or find their files with these.
+const GIT_QUERIES: [&str; 8] = [
+    "describe",
+    "diff",
+    "grep",
+    "log",
+    "ls-files",
+    "rev-parse",
+    "show",
+    "status",
+];
 /// A line may be a whole file, and have a program's name many times.
 const COMMAND_LEN_MAX: usize = 200;
 const SCRIPTS_MAX: usize = 100;
@@ -215,7 +224,27 @@ fn commands<'a>(text: &'a [u8], program: &'a str) -> impl Iterator<Item = &'a [u
     })
 }
 
-/// Nothing on the agent shows a listing of the directory in which a command starts.
+/// The first match of a pattern with directories that was left out.
+fn unsent_match(pattern: &str, selection: &Selection, start: &Path) -> Option<PathBuf> {
+    /// A pattern that needs more is probably sent by its directory, or has a note from the agent.
+    const MATCHES_MAX: usize = 2000;
+    let (first, _) = pattern.split_once('/')?;
+    if pattern.contains("**") || pattern.contains("..") || first.is_empty() || first.contains('*') {
+        return None;
+    }
+    let top = glob::Pattern::escape(selection.root.join(start).to_str()?);
+    let matches = glob::glob(&format!("{}/{pattern}", top.trim_end_matches('/'))).ok()?;
+    matches.take(MATCHES_MAX).flatten().find_map(|path| {
+        let path = path.strip_prefix(&selection.root).ok()?;
+        let cause = path.ancestors().find_map(|it| selection.omitted.get(it));
+        (cause == Some(&OmissionCause::Ignored)
+            && !selection.entries.contains_key(path.as_os_str().as_bytes()))
+        .then(|| path.to_owned())
+    })
+}
+
+/// Nothing on the agent shows a listing of the directory in which a command starts, or a lookup of a
+/// missing file.
 fn pattern_note(texts: &[Vec<u8>], selection: &Selection, start: &Path) -> Option<String> {
     let lines = texts.iter().flat_map(|it| it.split(|it| *it == b'\n'));
     let lines = lines.filter(|it| it.contains(&b'*') && commands(it, "rm").next().is_none());
@@ -227,6 +256,10 @@ fn pattern_note(texts: &[Vec<u8>], selection: &Selection, start: &Path) -> Optio
         .into_iter()
         .take(MENTIONED_MAX);
     patterns.filter_map(|it| glob::Pattern::new(it).ok()).find_map(|pattern| {
+        if let Some(path) = unsent_match(pattern.as_str(), selection, start) {
+            let directory = PathBuf::from_iter(Path::new(pattern.as_str()).iter().take_while(|it| !it.as_bytes().contains(&b'*')));
+            return Some(format!("the command mentions {pattern}, but {} is left out; if it reads such files, add `!/{}/` to .allotignore", path.display(), start.join(directory).display()));
+        }
         let (path, _) = selection.omitted.iter().find(|(path, cause)| {
             **cause == OmissionCause::Ignored
                 && path.parent() == Some(start)
@@ -250,7 +283,7 @@ fn git_note(texts: &[Vec<u8>], selection: &Selection) -> Option<String> {
             .ancestors()
             .any(|it| it.join(".git").exists()))
     .then(|| {
-        "the command mentions git, but has no repository; pass it the revision as an argument"
+        "the command mentions git, but has no repository; pass it the revision or the files as arguments"
             .to_owned()
     })
 }

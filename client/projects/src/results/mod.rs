@@ -351,7 +351,10 @@ impl ResultDelivery<'_> {
                 attributes::set_mode(&directory, header, None)?;
             }
             // Programs take the first free number, which is the same in each copy.
-            if path.last().is_some_and(u8::is_ascii_digit)
+            let mut words = files::split(&path)
+                .1
+                .split(|it| !it.is_ascii_alphanumeric());
+            if words.any(|it| it.last().is_some_and(u8::is_ascii_digit))
                 && !files::names(&path).any(|it| it.starts_with(b"."))
                 && result_mark::is_of_another(&directory, self.origin)
             {

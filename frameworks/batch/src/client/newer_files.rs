@@ -13,10 +13,12 @@ use allotment_projects::delivery::ResultOrigin;
 use allotment_projects::internal::{mark_directories, mark_result, result_origin};
 use allotment_proto::internal::allot::{JobDelivery, JobView};
 use anyhow::Context as _;
+use rustix::fs::OFlags;
 
 use crate::internal::core::job::JobKey;
 use crate::internal::job_options;
 use crate::internal::project::CommandStreams;
+use crate::owner;
 
 /// A download names this many files, and counts the others.
 const NOTES_MAX: usize = 10;
@@ -167,7 +169,7 @@ impl FetchedJob {
     fn set_aside(&self, target: &Path, why: &str, is_copied: bool) -> io::Result<String> {
         let aside = reserve_name(target, &format!("before-{}", self.key))?;
         let kept = match is_copied {
-            true => fs::copy(target, &aside).map(drop),
+            true => copy_for_owner(target, &aside),
             false => fs::rename(target, &aside),
         };
         kept.inspect_err(|_| drop(fs::remove_file(&aside)))?;
@@ -356,6 +358,14 @@ fn reserve_name(path: &Path, tag: &str) -> io::Result<PathBuf> {
             created => return created.map(|_| name),
         }
     }
+}
+
+/// The queue calls this for a user, who could swap in a link to a file that the queue has open.
+fn copy_for_owner(from: &Path, to: &Path) -> io::Result<()> {
+    let mut source = owner::require_regular_file(None, owner::open(None, from, OFlags::NOFOLLOW)?)?;
+    let mut copy = owner::open(None, to, OFlags::WRONLY | OFlags::NOFOLLOW)?;
+    copy.set_permissions(source.metadata()?.permissions())?;
+    io::copy(&mut source, &mut copy).and_then(|_| copy.sync_all())
 }
 
 fn can_have_mark(path: &Path) -> bool {

@@ -80,7 +80,7 @@ enum Obstacle {
     /// Absolute paths reach the user's own files, as the user intends.
     #[error("the task has that directory anyway")]
     NotNeeded,
-    #[error("it has no mount namespaces")]
+    #[error("it is not root, or lacks an isolator such as linux/nnp")]
     NoNamespace,
     #[error("the system or the sandbox needs that path")]
     Reserved,

@@ -85,20 +85,17 @@ pub(super) struct MapResults {
     n_earlier: u64,
 }
 
-/// A resumed map skips its finished items, also if its script has changed.
+/// A resumed map skips its finished items, also if their scripts or inputs have changed.
 fn note_edits_since(joblog: &Path, project: &SentProject) {
-    let modified = |path: &Path| {
-        path.metadata()
-            .ok()
-            .filter(|it| it.is_file())?
-            .modified()
-            .ok()
-    };
-    if let Some(logged) = modified(joblog)
-        && let Some(edited) = project.named.iter().find(|it| modified(it) > Some(logged))
+    let modified = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
+    let (snapshot, logged) = (&project.snapshot, modified(joblog));
+    // The shell has just emptied a file for the map's own output.
+    let mut files = snapshot.manifest.files().filter(|(_, len)| *len > 0);
+    if logged.is_some()
+        && let Some((edited, _)) = files.find(|(it, _)| modified(&snapshot.root.join(it)) > logged)
     {
         output::note(&format!(
-            "{} has changed since the last run, but finished items keep their results; to repeat them, delete {}",
+            "{} is new or has changed since the last run, but finished items keep their results; to repeat them, delete {}",
             edited.display(),
             joblog.display()
         ));
