@@ -115,8 +115,7 @@ pub fn mark_directories(root: &Path, file: &Path, origin: &ResultOrigin) {
     }
 }
 
-/// The label and the submission time of the task that has delivered the file, unless somebody has
-/// changed it since.
+/// The origin of an unmodified result: its task's label and submission time.
 pub fn result_origin(path: &Path) -> Option<(String, u64)> {
     let (file, contents) = open_with_contents(path)?;
     read(&file, &contents).map(|it| (it.label, it.submitted_ns))
