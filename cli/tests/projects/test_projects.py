@@ -165,6 +165,23 @@ class Commands(Cluster):
         self.assertNotIn("has changed", self.sh(f"{resume}; {resume} 2")[1])
         self.assertIn("go.sh is new or has changed since the last run", self.sh(f"sleep 0.1; echo : >> go.sh; {resume} 2 3")[1])
 
+    def test_a_resumed_map_names_an_edited_input_and_a_deleted_result(self):
+        for n, command in enumerate(["'sort {} > {}.sorted'", "--project . 'sort {} > {}.sorted'"]):
+            resume = f"allot map --joblog ../jobs{n} --resume {command} ::: a 'b c'"
+            self.assertNotIn("since the last run", self.sh(f"echo 1 | tee a 'b c'; {resume}; {resume}")[1])
+            self.assertIn("b c is new or has changed since", self.sh(f"sleep 0.1; echo 2 > 'b c'; {resume}")[1])
+            self.assertIn("a.sorted was deleted or moved since", self.sh(f"touch ../jobs{n}; rm a.sorted; {resume}")[1])
+
+    def test_a_map_may_list_the_ignored_directory_that_is_its_input(self):
+        self.write(".gitignore", "data/\n")
+        for name in ("data/a/1", "data/b/2"):
+            self.write(name, "")
+        self.write("go.sh", "ls $1 $2")
+        printed, said = self.sh("allot map -j 1 sh go.sh ::: data data/a data/b")
+        self.assertEqual((printed, "left out;" in said), ("a\nb\n1\n2\n", False), said)
+        self.write("go.sh", "ls $1 $1/../b")
+        self.assertIn("listed data/b/", self.sh("allot map sh go.sh ::: data/a")[1])
+
     def test_a_command_hears_of_the_variables_and_the_held_jobs_files_that_it_lacks(self):
         for script, is_read in [("echo $LIMIT", True), ("LIMIT=${LIMIT:-0}", True), ("true os.environ['LIMIT']", True), ("LIMIT=1; echo $LIMIT $LIMITS $HOME", False)]:
             self.write("go.sh", script)
@@ -401,15 +418,16 @@ class Commands(Cluster):
             allot run -- sh go.sh < go.sh; allot job fetch $id; allot run -- sh go.sh < /dev/null; seq 3 | allot job run -- cat go.sh""")
         self.assertEqual((said.count("the files of the earlier job"), said.count("does not get this standard input")), (1, 2), said)
 
-    def test_an_edit_that_make_would_miss_has_a_note(self):
-        self.write("Makefile", "")
+    def test_an_edit_that_a_comparison_of_times_would_miss_has_a_note(self):
         self.write("go.sh", "touch $1.reached; until [ -e $1 ]; do sleep 0.1; done; cp in out")
-        for n, command in enumerate(["run --", "job run --wait --", "map"]):
+        rules = [("Makefile", "", 1), ("all.sh", "[ out -nt in ] || sh go.sh", 1), ("all.py", "os.path.getmtime", 1), ("all.sh", "sh go.sh", 0)]
+        for n, ((name, text, n_notes), command) in enumerate(itertools.product(rules, ["run --", "job run --wait --", "map"])):
+            self.write(name, text)
             gate = f"{'::: ' * (command == 'map')}$WORK/edit{n}"
             printed, _ = self.sh(f"""echo 1 > in; allot {command} sh go.sh {gate} > said.txt 2>&1 &
                 soon "ls $WORK/edit{n}.reached"; echo 2 > in; sleep 0.05; touch $WORK/edit{n}; wait; cat said.txt
-                allot {command} sh go.sh {gate} > said.txt 2>&1; cat said.txt""")
-            self.assertEqual((printed.count("in has changed since"), printed.count("has changed since")), (1, 1), printed)
+                allot {command} sh go.sh {gate} > said.txt 2>&1; cat said.txt; rm {name}""")
+            self.assertEqual((printed.count("in has changed since"), printed.count("has changed since")), (n_notes, n_notes), printed)
 
     def test_a_fetched_file_goes_if_an_interrupted_run_has_deleted_it(self):
         self.write("go.sh", """if [ ! -e second ]; then trap 'rm brief; touch second; exit 1' TERM

@@ -45,7 +45,7 @@ pub enum ResultNote {
     Restored(PathBuf),
     #[error("the directory {} was deleted or renamed here after the command got it, and comes back with the command's files; only you can open it, until you run chmod", .0.display())]
     RestoredDirectory(PathBuf),
-    #[error("{} has changed since the submission, but the results are newer; if it is an input, touch it, or make will take them as up to date", .0.display())]
+    #[error("{} has changed since the submission, but the results are newer; if it is an input, touch it, or the next run may take them as up to date", .0.display())]
     Edited(PathBuf),
     #[error("{} has the files of several runs, because a command that did not see it has created it again; if each should have a directory of its own, pass its name to the command", .0.display())]
     Merged(PathBuf),

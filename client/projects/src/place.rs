@@ -148,6 +148,20 @@ pub(crate) fn mark_incomplete(
     }
 }
 
+/// Even `relatime` records the first listing of a directory after this.
+fn reset_listing(root: &File, path: &str) -> Option<()> {
+    let time = |tv_nsec| Timespec { tv_sec: 0, tv_nsec };
+    let times = Timestamps {
+        last_access: time(0),
+        last_modification: time(UTIME_OMIT),
+    };
+    rustix::fs::futimens(files::open_directory(root, path.as_bytes()).ok()?, &times).ok()
+}
+
+fn is_listed(root: &File, path: &str) -> bool {
+    rustix::fs::statat(root, path, AtFlags::SYMLINK_NOFOLLOW).is_ok_and(|it| it.st_atime != 0)
+}
+
 impl ProjectPlace {
     pub fn of(manifest: &Manifest) -> Self {
         let incomplete = manifest.entries.iter().filter_map(|entry| {
@@ -210,27 +224,24 @@ impl ProjectPlace {
         for directory in &mut self.outside {
             directory.known = directory.list(sandbox).unwrap_or_default();
         }
-        let time = |tv_nsec| Timespec { tv_sec: 0, tv_nsec };
-        let times = Timestamps {
-            last_access: time(0),
-            last_modification: time(UTIME_OMIT),
-        };
-        // Even `relatime` records the first listing after this.
-        let reset = |path: &str| {
-            rustix::fs::futimens(files::open_directory(root, path.as_bytes()).ok()?, &times).ok()
-        };
-        self.incomplete.retain(|(path, _)| reset(path).is_some());
+        (self.incomplete).retain(|(path, _)| reset_listing(root, path).is_some());
+    }
+
+    /// Forgets the listings of the directories that a command got whole, as its input.
+    pub fn forget_listings(&self, root: &File, is_whole: &dyn Fn(&Path) -> bool) {
+        for (path, _) in &self.incomplete {
+            if is_listed(root, path) && is_whole(path.as_ref()) {
+                reset_listing(root, path);
+            }
+        }
     }
 
     /// What the user must be told about the commands so far. Nothing is told twice.
     /// Only if they `may_replace` a file does it matter whether they have moved it into a cache.
     pub fn take_remarks(&mut self, sandbox: &File, root: &File, may_replace: bool) -> Vec<String> {
         let mut remarks = std::mem::take(&mut self.remarks);
-        let is_listed = |(path, _): &mut (String, String)| {
-            rustix::fs::statat(root, &**path, AtFlags::SYMLINK_NOFOLLOW)
-                .is_ok_and(|it| it.st_atime != 0)
-        };
-        let (listed, lines): (Vec<_>, Vec<_>) = (self.incomplete.extract_if(.., is_listed))
+        let (listed, lines): (Vec<_>, Vec<_>) = (self.incomplete)
+            .extract_if(.., |(path, _)| is_listed(root, path))
             .map(|(path, line)| (format!("{path}/"), format!("`!/{line}`")))
             .unzip();
         if !listed.is_empty() {

@@ -44,7 +44,7 @@ const GIT_QUERIES: [&str; 8] = [
 /// A line may be a whole file, and have a program's name many times.
 const COMMAND_LEN_MAX: usize = 200;
 const SCRIPTS_MAX: usize = 100;
-const SCRIPT_LEN_MAX: u64 = 256 << 10;
+pub(crate) const SCRIPT_LEN_MAX: u64 = 256 << 10;
 const TOTAL_LEN_MAX: u64 = 2 << 20;
 /// How many paths the client looks up.
 const CANDIDATES_MAX: usize = 200;

@@ -13,6 +13,7 @@ use allotment_projects::delivery::ResultOrigin;
 use allotment_projects::internal::{LiveProject, ResultDirectory, ResultHeader, ResultNote};
 use anyhow::Context as _;
 use bytes::{Buf as _, Bytes};
+use nix::libc::{S_IFMT, S_IFREG};
 use prost::Message as _;
 
 use crate::archive::enclosed;
@@ -22,6 +23,9 @@ use crate::job::{JobOutput, JobRecord};
 use crate::link::BATCH_LEN;
 use crate::map::body::{ResultBody, Spool};
 use crate::map::upload::Uploads;
+
+/// A job log keeps about this much of the names of each command's files.
+const WRITTEN_LEN_MAX: usize = 1024;
 
 /// The receiver of the files of one map or executor.
 #[derive(Debug)]
@@ -72,6 +76,14 @@ impl ResultFiles {
     /// Lets results go back through the links that these uploads follow.
     pub fn follow_links_of(&mut self, uploads: &Uploads) {
         self.followed_by_inputs = Arc::clone(&uploads.followed);
+    }
+
+    /// A file that an earlier run's command has written, and that no longer exists.
+    pub fn first_missing(&self, body: &ResultBody) -> Option<PathBuf> {
+        let paths = body.written.split(|it| *it == 0);
+        let mut paths = paths.map(|it| Path::new(OsStr::from_bytes(it)));
+        let missing = paths.find(|it| self.root.join(it).symlink_metadata().is_err())?;
+        Some(missing.to_owned())
     }
 
     /// Writes the files in a command's result, and returns the rest of it. Only an `is_whole`
@@ -133,6 +145,12 @@ impl ResultFiles {
                     base_mode: file.base_mode,
                     is_linked: file.is_linked.unwrap_or_default(),
                 };
+                if file.mode & S_IFMT == S_IFREG
+                    && file.skipped.is_none()
+                    && printed.written.len() < WRITTEN_LEN_MAX
+                {
+                    printed.written.extend(header.path.iter().chain(b"\0"));
+                }
                 // Nothing keeps the other files for a second attempt.
                 let added = delivery.add(&header, &mut FileData(&mut records, Bytes::new()));
                 failure = failure.or_else(|| added.err());
@@ -195,7 +213,7 @@ impl<I: Iterator<Item = io::Result<JobRecord>>> Read for FileData<'_, I> {
 
 #[cfg(test)]
 mod tests {
-    use nix::libc::{S_IFLNK, S_IFREG};
+    use nix::libc::S_IFLNK;
 
     use super::*;
     use crate::job::JobFile;

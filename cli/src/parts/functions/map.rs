@@ -2,6 +2,7 @@
 //!
 //! - `args`: the flags. `inputs`, `pattern`: files and lines as items.
 //! - `results`: their order, the job log and the halt policy. `print`, `progress`: the output.
+//! - `resume`: the notes on files that have changed since an earlier run.
 
 mod args;
 mod inputs;
@@ -9,6 +10,7 @@ mod pattern;
 mod print;
 mod progress;
 mod results;
+mod resume;
 
 use std::process::ExitCode;
 use std::time::Duration;

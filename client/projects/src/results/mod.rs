@@ -24,7 +24,7 @@ use self::displaced::DisplacedResult;
 use crate::archive::{self, EntryData, ResultHeader};
 use crate::delivery::{DeliveryError, ResultOrigin};
 use crate::digest::read_chunks;
-use crate::files::{self, FileStamp, SECOND_NS, as_path};
+use crate::files::{self, FileStamp, as_path};
 use crate::notes::{ResultNote, ResultReport};
 use crate::omission::{self, OmissionCause, TEMPORARY_PREFIX};
 use crate::{journals, place, replaced, result_mark};
@@ -41,8 +41,6 @@ pub struct ResultDirectory {
     root: File,
     is_home: bool,
     has_expired: bool,
-    /// Only a later result causes another search for edits. A map has many in each second.
-    searched_ns: i64,
     /// Whether files are on disk when their delivery has finished.
     pub is_durable: bool,
     /// Whether a command gets the results of the others of its submission, as an executor's calls do.
@@ -98,7 +96,6 @@ impl ResultDirectory {
                 || HOME_MARKERS.iter().any(has),
             root: root.try_clone().map_err(at(b"."))?,
             has_expired: false,
-            searched_ns: 0,
             is_durable: true,
             shares_results: false,
             follows_deletions: true,
@@ -198,16 +195,12 @@ impl ResultDelivery<'_> {
     }
 
     pub fn finish(mut self) -> ResultReport {
-        let (directory, submitted_ns) =
-            (&mut *self.directory, self.origin.submitted_ns.cast_signed());
-        if !directory.shares_results && submitted_ns > 0 && self.written_ns > directory.searched_ns
+        let (directory, submitted_ns) = (&*self.directory, self.origin.submitted_ns.cast_signed());
+        if !directory.shares_results
+            && let Some(path) = edits::hidden_edit(&directory.root, submitted_ns, self.written_ns)
         {
-            directory.searched_ns = self.written_ns.saturating_add(SECOND_NS);
-            if let Some(path) = edits::hidden_edit(&directory.root, submitted_ns, self.written_ns) {
-                directory.searched_ns = i64::MAX;
-                self.report
-                    .note(ResultNote::Edited(as_path(&path).to_owned()));
-            }
+            self.report
+                .note(ResultNote::Edited(as_path(&path).to_owned()));
         }
         for (path, modified_ns) in &self.directory_times {
             let _of_another_user = self

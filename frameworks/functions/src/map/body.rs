@@ -44,6 +44,8 @@ enum ResultPart {
 pub struct ResultBody {
     parts: Vec<ResultPart>,
     len: u64,
+    /// The first files that its command has written, each followed by a NUL byte.
+    pub(crate) written: Vec<u8>,
 }
 
 impl Drop for Extent {

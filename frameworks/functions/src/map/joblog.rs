@@ -2,8 +2,8 @@
 //!
 //! The job log has GNU parallel's columns, and decides which items are done. `LOG.results` has their
 //! output: after a header line, frames of a kind, a length and a CRC-32, and then that many bytes. The
-//! parts of a result come first, and then a frame with its key and exit code. Both files only grow,
-//! except that the kind of that frame changes when the result is printed.
+//! parts of a result come first, and then a frame with its key, its exit code and the names of its first
+//! files. Both files only grow, except that the kind of that frame changes when the result is printed.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, Write as _};
@@ -270,10 +270,13 @@ impl JobLog {
                     is_temporary: false,
                 });
             } else {
-                let mut code = [0; 4];
-                self.results
-                    .read_exact_at(&mut code, data + size_of::<CommandKey>() as u64)?;
-                result.code = i32::from_le_bytes(code);
+                let mut frame = vec![0; len as usize];
+                self.results.read_exact_at(&mut frame, data)?;
+                let rest = frame.get(size_of::<CommandKey>()..);
+                let (code, written) = rest
+                    .and_then(<[u8]>::split_first_chunk)
+                    .ok_or(io::ErrorKind::InvalidData)?;
+                (result.code, result.body.written) = (i32::from_le_bytes(*code), written.to_vec());
                 result.unprinted = (kind == UNPRINTED).then_some(PrintMark(start));
             }
         }
@@ -339,7 +342,7 @@ impl JobLog {
         let mark = PrintMark(self.results_len + self.frames.len() as u64);
         self.add_frame(
             UNPRINTED,
-            &[&key(&command)[..], &code.to_le_bytes()].concat(),
+            &[&key(&command)[..], &code.to_le_bytes(), &body.written].concat(),
         );
         Ok(Some(mark))
     }

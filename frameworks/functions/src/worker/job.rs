@@ -156,6 +156,7 @@ impl JobRunner {
             if self.shared.is_none() && !is_killed(&exit) {
                 let files = self.workspace.changes(&spec.returned)?;
                 let replaces = files.iter().any(|(it, _)| it.base.is_some());
+                self.workspace.forget_listed_inputs(&spec.words);
                 for remark in self.workspace.take_remarks(replaces) {
                     stream
                         .add(|it| it.file = Some(Workspace::remark(remark)))

@@ -11,6 +11,7 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use allotment_projects::command::mentioned;
 use allotment_projects::internal::{
     DirectoryWatcher, FileVersion, ProjectPlace, ResultHeader, TrackedTree, WHOLE, contents_of,
     open_result,
@@ -106,6 +107,23 @@ impl Workspace {
         self.place.begin(&sandbox, &root);
         self.opened = Some((sandbox, root));
         Ok(())
+    }
+
+    /// Allows the command with these words to have listed the directories that came with it.
+    pub(super) fn forget_listed_inputs(&self, words: &[Vec<u8>]) {
+        let is_whole = |directory: &Path| {
+            let named = mentioned(words).into_iter().filter(|it| !it.is_empty());
+            let mut named = named.filter_map(|it| enclosed(&self.start.join(as_path(&it))));
+            named.any(|input| {
+                let mut staged = self.staged.keys().map(|it| as_path(it));
+                bytes(&input) != WHOLE
+                    && directory.starts_with(&input)
+                    && staged.any(|it| it.starts_with(&input))
+            })
+        };
+        if let Some((_, root)) = self.opened.as_ref().filter(|_| !self.staged.is_empty()) {
+            self.place.forget_listings(root, &is_whole);
+        }
     }
 
     /// What the user must be told about the commands since the last time.

@@ -25,6 +25,7 @@ use super::MapArgs;
 use super::inputs::{MapInputs, MapItem};
 use super::print::{ItemOutput, ResultPrinter};
 use super::progress::{LimitedNotes, MapProgress};
+use super::resume::EarlierRun;
 use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::output::{self, OutputFormat};
@@ -58,6 +59,8 @@ pub(super) struct MapResults {
     files: ResultFiles,
     notes: LimitedNotes<ResultNote>,
     joblog: Option<JobLog>,
+    /// Set until the user has heard that a file has changed since then.
+    earlier: Option<EarlierRun>,
     /// Since when the job log has had changes that are not on disk.
     unsynced_since: Option<Instant>,
     retries: Option<u32>,
@@ -85,23 +88,6 @@ pub(super) struct MapResults {
     n_earlier: u64,
 }
 
-/// A resumed map skips its finished items, also if their scripts or inputs have changed.
-fn note_edits_since(joblog: &Path, project: &SentProject) {
-    let modified = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
-    let (snapshot, logged) = (&project.snapshot, modified(joblog));
-    // The shell has just emptied a file for the map's own output.
-    let mut files = snapshot.manifest.files().filter(|(_, len)| *len > 0);
-    if logged.is_some()
-        && let Some((edited, _)) = files.find(|(it, _)| modified(&snapshot.root.join(it)) > logged)
-    {
-        output::note(&format!(
-            "{} is new or has changed since the last run, but finished items keep their results; to repeat them, delete {}",
-            edited.display(),
-            joblog.display()
-        ));
-    }
-}
-
 impl MapResults {
     /// Also returns the items that need not run.
     pub(super) fn new(
@@ -110,7 +96,7 @@ impl MapResults {
         inputs: &MapInputs,
         project: Option<&SentProject>,
     ) -> anyhow::Result<(Self, FinishedItems)> {
-        let (mut joblog, mut finished) = (None, FinishedItems::default());
+        let (mut joblog, mut earlier, mut finished) = (None, None, FinishedItems::default());
         if let Some(path) = &args.joblog {
             let appended = path.as_os_str().as_bytes().strip_prefix(b"+");
             let path = appended.map_or(path.as_path(), |it| {
@@ -119,9 +105,12 @@ impl MapResults {
             let resumes = args.resume || args.replay;
             let is_success =
                 |code| resumes && args.success_codes.iter().any(|it| i32::from(*it) == code);
-            project
-                .filter(|_| resumes)
-                .inspect(|it| note_edits_since(path, it));
+            earlier = EarlierRun::of(path).filter(|_| resumes);
+            let note = (earlier.as_ref().zip(project)).and_then(|(run, it)| run.project_note(it));
+            if let Some(note) = note {
+                output::note(&note);
+                earlier = None;
+            }
             let (log, done) = JobLog::open(path, resumes || appended.is_some(), is_success)?;
             (joblog, finished) = (Some(log), done);
         }
@@ -133,6 +122,7 @@ impl MapResults {
             printer: ResultPrinter::new(args.is_function(), ctx.output == OutputFormat::Json),
             files: inputs.result_files(project, joblog.is_some()),
             joblog,
+            earlier,
             unsynced_since: None,
             retries: args.retries,
             success_codes: args.success_codes.clone(),
@@ -258,6 +248,12 @@ impl MapResults {
         let stored = stored
             .transpose()
             .context("cannot read the results of the job log")?;
+        if let Some((earlier, stored)) = self.earlier.as_ref().zip(stored.as_ref())
+            && let Some(note) = earlier.item_note(&item, self.files.first_missing(&stored.body))
+        {
+            self.progress.bar().suspend(|| output::note(&note));
+            self.earlier = None;
+        }
         let stored = stored.filter(|it| self.replays || it.unprinted.is_some());
         self.n_earlier += u64::from(stored.is_none());
         Ok(stored.map(|it| Unprinted {
