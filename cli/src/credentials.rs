@@ -228,8 +228,7 @@ impl JoinArgs {
                      ALLOT_CREDENTIALS and omit --credentials",
                     file.display()
                 ));
-            }
-            if file.exists() {
+            } else if file.exists() {
                 rejoin(&file, invitation, enrollment).await?;
             } else {
                 let enrolled = try_enroll(invitation, enrollment).await?;

@@ -137,7 +137,7 @@ impl MasterCore {
             let Some(framework) = self.frameworks.get(&framework_id) else {
                 continue;
             };
-            let shared_gpu = reported.shared_gpu;
+            let (shared_gpu, has_listed_tasks) = (reported.shared_gpu, framework.has_listed_tasks);
             match framework.tasks.get(&task_id) {
                 Some(task) if task.agent != *id => {
                     unknown.push((framework_id, task_id));
@@ -148,6 +148,9 @@ impl MasterCore {
                     self.add_reported_task(id, &framework_id, task_id.clone(), reported);
                     if was_unreachable {
                         self.send_task_returned(id, &framework_id, &task_id);
+                    } else if has_listed_tasks {
+                        // A framework whose state is from a backup may not know this task.
+                        self.reconcile_one(&framework_id, (&task_id).into(), Some(id));
                     }
                 }
             }

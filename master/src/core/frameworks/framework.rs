@@ -93,6 +93,8 @@ pub(in super::super) struct MasterFramework {
     pub(in super::super) offer_summary: PendingOfferEvents,
     pub(in super::super) expiry_backoffs: OfferExpiryBackoffs,
     pub(in super::super) backlog: FrameworkBacklog,
+    /// It has asked this leader for all its tasks, so it also gets those that agents report later.
+    pub(in super::super) has_listed_tasks: bool,
     /// Its last answer to an offer launched a task, so it probably wants more.
     pub(in super::super) used_last_offer: bool,
     /// Its allocated and offered resources, by role.
@@ -295,6 +297,7 @@ impl MasterFramework {
             offer_summary: PendingOfferEvents::default(),
             expiry_backoffs: OfferExpiryBackoffs::default(),
             backlog: FrameworkBacklog::default(),
+            has_listed_tasks: false,
             used_last_offer: false,
             role_allocations: BTreeMap::new(),
             ended: VecDeque::new(),

@@ -29,6 +29,9 @@ impl MasterCore {
             }
             return;
         }
+        if let Some(framework) = self.frameworks.get_mut(id) {
+            framework.has_listed_tasks = !framework.has_mesos_semantics;
+        }
         let Some(framework) = self.frameworks.get(id) else {
             return;
         };
