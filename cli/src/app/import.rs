@@ -232,9 +232,19 @@ pub(super) async fn apply(
         let path = secret::set(ctx, path, value).await?;
         output::note(&format!("secret {path} set"));
     }
+    let apps = Vec::from_iter(
+        body.as_array()
+            .into_iter()
+            .flatten()
+            .map(|it| it["id"].clone()),
+    );
     change
         .apply(ctx, api, (method, target), Some(body), &summary)
-        .await
+        .await?;
+    if change.wait.waits() {
+        api.require_running(&apps).await?;
+    }
+    Ok(())
 }
 
 /// The group's apps with absolute ids. Prints a note for each `present` app that is not in the

@@ -109,6 +109,21 @@ pub(super) async fn rollback(
             .apply(ctx, api, request, Some(definition), &summary)
             .await;
     }
+    let target = format!(
+        "{}/{version}",
+        AppsRequest::versions(checked_id(app)?).target()
+    );
+    // The request below reports a version that does not exist.
+    if let Ok(Some(earlier)) = api.find(&target).await
+        && let Some(n_earlier) = earlier["instances"].as_u64()
+        && let n_now = api.app(app).await?.instances
+        && n_earlier != u64::from(n_now)
+    {
+        output::note(&format!(
+            "that version has {n_earlier} instance(s) instead of {n_now}; `allot app versions {0}` lists the others, and `allot app scale {0} {n_now}` scales it back",
+            path(app)
+        ));
+    }
     let request = AppsRequest::put(checked_id(app)?).force_if(change.force);
     let body = json!({ "version": version });
     let summary = format!("app {} rolled back to {version}", path(app));

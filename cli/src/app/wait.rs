@@ -111,6 +111,36 @@ impl ServicesApiClient {
         )
     }
 
+    /// Fails if one of these apps stays short of instances. A deployment that changes nothing is
+    /// complete at once, whatever their state.
+    pub(super) async fn require_running(&self, apps: &[Value]) -> anyhow::Result<()> {
+        let is_down = |app: &&Value| {
+            ["waiting", "failing"].contains(&text(app, "state"))
+                && app["running"].as_u64() < app["instances"].as_u64()
+        };
+        let explain = |app: &Value| {
+            let [id, headline, next] = ["id", "headline", "next"].map(|key| text(app, key));
+            format!("{id}: {headline}; {next}")
+        };
+        let started = Instant::now();
+        loop {
+            let attention = self.attention().await?;
+            let troubled = || items(&attention).filter(|it| apps.contains(&it["id"]));
+            let Some(down) = troubled().find(is_down) else {
+                let failed =
+                    troubled().filter(|it| ["failed", "unhealthy"].contains(&text(it, "state")));
+                failed.for_each(|it| output::note(&explain(it)));
+                return Ok(());
+            };
+            anyhow::ensure!(
+                started.elapsed() < QUIET_FOR,
+                "a service is down. {}",
+                explain(down)
+            );
+            tokio::time::sleep(ATTENTION_INTERVAL).await;
+        }
+    }
+
     /// Waits until this deployment has finished. Fails if it cannot succeed, is rolled back or
     /// replaced, or if `check` fails. Returns early with an app whose canaries wait for a command.
     pub(super) async fn wait_with(

@@ -99,7 +99,7 @@ def wait_until(what: str, condition: Callable[[], object]) -> None:
 
 
 @contextmanager
-def daemon(name: str, command: list[str], ready: str, umask: int = 0o022) -> Iterator[None]:
+def daemon(name: str, command: list[str], ready: str, umask: int = 0o022) -> Iterator[subprocess.Popen[bytes]]:
     """Runs a server for the duration of the block, which starts once its log contains `ready`."""
     log = ROOT / f"{name}.log"
     with log.open("w") as file:
@@ -110,7 +110,7 @@ def daemon(name: str, command: list[str], ready: str, umask: int = 0o022) -> Ite
         wait_until(name, lambda: ready in log.read_text() or process.poll() is not None)
         if process.poll() is not None:
             raise RuntimeError(f"{name} exited with status {process.returncode}")
-        yield
+        yield process
     except Exception as error:
         error.add_note(f"end of the log of {name}:\n{log.read_text()[-1500:]}")
         raise

@@ -305,6 +305,42 @@ class Cluster(unittest.TestCase):
             allot("app", "rm", "/back/db", "--wait")
         allot("node", "rm", "eight")
 
+    def test_a_rollback_returns_to_its_volume_and_says_that_it_stops_the_app(self):
+        allot("app", "import", project("undo"), "--wait")
+        wait_for_text("/undo/db", "/data/starts", "x\n")
+        version = json.loads(allot("-o", "json", "app", "show", "/undo/db"))["version"]
+        file = json.loads((host.ROOT / "undo.yml").read_text())
+        file["services"]["db"] |= {"volumes": [], "command": ["sleep", "600"], "stop_grace_period": "0s"}
+        with agent("ten", host.ROOT / "ten"):
+            file["services"]["db"]["deploy"] = {"placement": {"constraints": ["node.hostname == ten"]}}
+            allot("app", "import", save("undo.yml", file), "--wait")
+            allot("app", "rollback", "/undo/db", version, "--wait")
+            wait_for_text("/undo/db", "/data/starts", "x\nx\n")
+        allot("node", "rm", "ten")
+        for n in (0, 1):
+            allot("app", "scale", "/undo/db", n, "--wait")
+        self.assertIn("has 0 instance(s) instead of 1", allot("app", "rollback", "/undo/db", "--wait"))
+        allot("app", "rm", "/undo/db", "--wait")
+
+    def test_an_unchanged_import_fails_to_wait_for_a_service_whose_node_is_gone(self):
+        file = json.loads((host.ROOT / project("gone")).read_text())
+        file["services"]["db"]["deploy"] = {"placement": {"constraints": ["node.hostname == eleven"]}}
+        with agent("eleven", host.ROOT / "eleven"):
+            for _ in range(2):
+                allot("app", "import", save("gone.yml", file), "--wait")
+        allot("node", "rm", "eleven")
+        wait_for_failure("/gone/db", "no agent is available")
+        code, said = attempt("app", "import", "gone.yml", "--wait")
+        self.assertEqual((code, "a service is down" in said), (1, True), said)
+        allot("app", "rm", "/gone/db", "--wait")
+
+    def test_a_renamed_service_hears_that_its_anonymous_volume_stays_behind(self):
+        service = {"image": image.name("plain"), "command": ["sleep", "600"], "stop_grace_period": "0s", "volumes": ["/data"]}
+        allot("app", "import", save("anon.yml", {"name": "anon", "services": {"a": service}}), "--wait")
+        said = allot("app", "import", save("anon.yml", {"name": "anon", "services": {"b": service}}), "--dry-run")
+        self.assertIn("services.b does not get the files that /anon/a has at /data", said)
+        allot("app", "rm", "/anon/a", "--wait")
+
     def test_a_reader_that_is_pinned_elsewhere_has_a_note_and_draws_no_writer_to_its_copy(self):
         allot("app", "import", project("main"), "--wait")
         wait_for_text("/main/db", "/data/starts", "x\n")
@@ -388,6 +424,20 @@ class RestoredCluster(unittest.TestCase):
         stack.enter_context(host.daemon(data, [ALLOT, "master", f"--data={host.ROOT / data}", *flags], "ready master"))
         stack.enter_context(host.daemon(f"{data}-services", [ALLOT, "services"], "ready services"))
         return stack
+
+    def test_a_task_that_a_restored_registry_lacks_is_stopped_when_its_agent_returns(self):
+        with self.daemons("third"):
+            process = self.enterContext(agent("late", host.ROOT / "late"))
+            allot("app", "add", save("app.json", {"id": "/twice", "cmd": "sleep 600", "cpus": 0.1}), "--wait")
+            allot("master", "backup", "late.backup")
+            allot("app", "restart", "/twice", "--wait")
+            unknown = re.search(r"twice\.\S+", allot("task", "list"))[0]
+            process.send_signal(signal.SIGSTOP)
+        allot("master", "restore", "late.backup", "--data", "fourth")
+        with self.daemons("fourth", "--bootstrap"):
+            process.send_signal(signal.SIGCONT)
+            host.wait_until("a replacement alone", lambda: "twice" in (tasks := allot("task", "list")) and unknown not in tasks)
+            allot("app", "rm", "/twice", "--wait")
 
     def test_a_registry_from_before_a_move_starts_no_service_on_an_empty_volume(self):
         self.enterContext(image.served())

@@ -183,9 +183,9 @@ pub(super) fn place(
         for source in service.mounted_sources() {
             note_loss(service, &source, project, notes);
             note_copies(service, &source, project, notes);
-            match service.has_had(&source, project) {
-                true => note_separation((service, services), &source, project, notes),
-                false => check_source(service, &source, project, notes)?,
+            note_separation((service, services), &source, project, notes);
+            if !service.has_had(&source, project) {
+                check_source(service, &source, project, notes)?;
             }
         }
     }
@@ -313,7 +313,7 @@ fn note_copies(
     }
 }
 
-/// Says that a constraint, its own or that of the writer, keeps a service from a source that it has had.
+/// Says that a constraint, its own or that of the writer, keeps a service from a source.
 fn note_separation(
     (service, all): (&ComposeService, &[ComposeService]),
     source: &LocalSource,
@@ -329,12 +329,15 @@ fn note_separation(
         .iter()
         .filter(|it| it.written_sources().any(|it| it.overlaps(source)));
     let current = Agents::from_iter(writers.filter_map(pinned).flatten());
-    let current = if current.is_empty() {
-        present.holders(source)
-    } else {
-        current
+    // A pinned writer defines where the data is only once it has had it.
+    let has_had = service.has_had(source, project);
+    let current = match current.is_empty() || !has_had {
+        true => present.holders(source),
+        false => current,
     };
-    let own = pinned(service).or_else(|| Some(service.own_tie(project)?.agents));
+    // `place_together` rejects a new source that conflicts with the service's other data.
+    let tie = || Some(service.own_tie(project).filter(|_| has_had)?.agents);
+    let own = pinned(service).or_else(tie);
     if let Some(own) = own.filter(|it| !it.is_empty() && it.is_disjoint(&current))
         && !current.is_empty()
         && !present.is_shared(source)
@@ -361,15 +364,6 @@ fn check_source(
     let (holders, silent) = (present.holders(source), present.select(|it| it.is_silent));
     let is_external = project.storage.is_external(source) && !service.adopts(source);
     let subject = (&*service.name, &*data);
-    if let Some(host) = service.host.as_ref().filter(|_| !holders.is_empty())
-        && holders.is_disjoint(&present.select(|it| it.host == *host))
-    {
-        notes.add(format!(
-            "services.{} gets an empty directory for {data} on {host}, to which its constraint ties it; the data is on {}",
-            service.name,
-            present.hosts(&holders)
-        ));
-    }
     let is_per_host = service.has_copy_per_host(source, project);
     if let Some(needed) = present
         .needed(source)

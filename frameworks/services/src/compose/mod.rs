@@ -179,7 +179,7 @@ pub(crate) fn convert(
     let mut apps: Vec<service::ComposeService> = apps.into_values().collect();
     binds::attach(&mut apps, &project, &notes)?;
     volumes::attach(&mut apps, &project, &notes)?;
-    volumes::check_renamed(&apps, &project)?;
+    volumes::check_renamed(&apps, &project, &notes)?;
     for app in &mut apps {
         defaults::apply(app, &project, &notes);
         hazards::check(app, &project)?;

@@ -326,30 +326,43 @@ fn repository(image: &str) -> &str {
     name.split([':', '@']).next().unwrap_or_default()
 }
 
-/// Rejects a new service while the app of its earlier name still writes the same data.
+/// Rejects a new service while the app of its earlier name still writes the same data, and says that
+/// it does not get that app's anonymous volumes.
 pub(super) fn check_renamed(
     services: &[ComposeService],
     project: &Project<'_>,
+    notes: &ComposeWarnings,
 ) -> Result<(), ComposeError> {
     let names = BTreeSet::from_iter(services.iter().map(|it| label(&it.name)));
-    let orphans =
-        (project.present.apps.iter()).filter(|(name, it)| it.has_tasks && !names.contains(*name));
+    let orphans = (project.present.apps.iter()).filter(|(name, _)| !names.contains(*name));
     for (name, orphan) in orphans {
         let app = format!("{}/{name}", project.group);
+        let mut renamed = services.iter().filter(|it| {
+            !project.present.apps.contains_key(&label(&it.name))
+                && repository(it.image()) == repository(&orphan.image)
+        });
+        let mut mounts = orphan.mounts.iter();
+        if let Some(service) = renamed.clone().next()
+            && let Some((path, _)) = mounts.find(|(path, it)| **it == Some(anonymous_name(path)))
+        {
+            notes.add(format!(
+                "services.{} does not get the files that {app} has at {path}, because an anonymous volume \
+                 stays with its service; copy them with `allot volume export {app}` and `allot volume import`",
+                service.name
+            ));
+        }
         let is_successor = |it: &&ComposeService| {
             let adopts = it.named_volumes.values().any(|is_written| *is_written)
                 && it
                     .adoptions
                     .iter()
                     .any(|it| it.contains(&format!("={app}:")));
-            !project.present.apps.contains_key(&label(&it.name))
-                && repository(it.image()) == repository(&orphan.image)
-                && (adopts
-                    || it
-                        .written_sources()
-                        .any(|it| orphan.written.iter().any(|other| it.overlaps(other))))
+            adopts
+                || it
+                    .written_sources()
+                    .any(|it| orphan.written.iter().any(|other| it.overlaps(other)))
         };
-        if let Some(service) = services.iter().find(is_successor) {
+        if let Some(service) = renamed.find(is_successor).filter(|_| orphan.has_tasks) {
             return Err(ComposeError::SecondWriter {
                 service: service.name.clone(),
                 app,

@@ -24,7 +24,14 @@ pub(in super::super) const LOST_AND_FOUND: &str = "lost+found";
 pub fn make_volume(work_dir: &Path, directory: &str) -> io::Result<()> {
     // Keep the seal: a move seals its destination before the volume is created.
     delete_files(work_dir, directory)?;
-    ensure_volume(work_dir, &work_dir.join(directory))
+    let volume = work_dir.join(directory);
+    ensure_volume(work_dir, &volume)?;
+    remove_all(&tombstone(work_dir, &volume))
+}
+
+/// An empty directory that says that a volume had files when it was destroyed.
+fn tombstone(work_dir: &Path, volume: &Path) -> PathBuf {
+    volume_seal::seal_path(work_dir, volume).with_extension("destroyed")
 }
 
 /// Like [`make_volume`], for a volume that the agent may have had before. It keeps the files, unless
@@ -39,10 +46,7 @@ pub fn restore_volume(work_dir: &Path, directory: &str) -> io::Result<()> {
         return Ok(());
     }
     // A registry from before a move still has the volume here, and its owner must not start empty.
-    if DestroyedVolume::list(work_dir)
-        .iter()
-        .any(|it| it.original == volume)
-    {
+    if tombstone(work_dir, &volume).exists() {
         let locked = volume_seal::LockedVolume::lock(work_dir.to_owned(), volume);
         locked
             .map_err(io::Error::other)?
@@ -71,6 +75,15 @@ pub fn destroy_volume(work_dir: &Path, directory: &str) -> io::Result<()> {
     let volume = work_dir.join(directory);
     let has_files = fs::read_dir(&volume).is_ok_and(|mut it| it.next().is_some());
     let is_complete = volume_seal::require_complete(work_dir, &volume).is_ok();
+    // The next volume on a MOUNT disk has the same path, so only a move leaves a tombstone there.
+    let is_leaving =
+        volume_seal::read_seal(work_dir, &volume).is_ok_and(|it| it == VolumeSeal::Leaving);
+    if has_files && (is_leaving || !is_mount_root(&volume)) {
+        // A full disk must not prevent the deletion.
+        if let Err(error) = fs::create_dir_all(tombstone(work_dir, &volume)) {
+            tracing::warn!(directory, %error, "cannot record that a volume is destroyed");
+        }
+    }
     if has_files && is_complete && !volume.is_symlink() && !is_mount_root(&volume) {
         match DestroyedVolume::announce(work_dir, &volume) {
             Ok(kept) => fs::rename(&volume, kept.directory())?,
@@ -187,6 +200,21 @@ mod tests {
         fs::rename(&away, disk.path()).unwrap();
         restore_volume(work_dir.path(), &root).unwrap();
         assert!(!file.exists());
+    }
+
+    #[test]
+    fn a_destroyed_volume_is_restored_sealed_also_after_its_files_are_collected() {
+        let work = tempfile::tempdir().unwrap();
+        let (work_dir, directory) = (work.path(), "volumes/roles/eng/data");
+        let volume = work_dir.join(directory);
+        restore_volume(work_dir, directory).unwrap();
+        volume_seal::check_unsealed(work_dir, &volume).unwrap();
+        fs::write(volume.join("file"), "moved").unwrap();
+        destroy_volume(work_dir, directory).unwrap();
+        DestroyedVolume::collect(work_dir, std::time::Duration::ZERO, |_| Some(1000));
+        assert!(DestroyedVolume::list(work_dir).is_empty());
+        restore_volume(work_dir, directory).unwrap();
+        volume_seal::check_unsealed(work_dir, &volume).unwrap_err();
     }
 
     #[test]
