@@ -359,10 +359,23 @@ fn summary(snapshot: &Snapshot, sent_len: u64) -> String {
             top.display()
         );
     }
-    let omitted = group_omitted(&snapshot.omitted);
+    let mut omitted = group_omitted(&snapshot.omitted);
+    let is_empty = |name: &str| {
+        snapshot
+            .root
+            .join(name)
+            .read_dir()
+            .is_ok_and(|mut it| it.next().is_none())
+    };
+    omitted.retain(|(cause, name)| *cause != OmissionCause::Ignored || !is_empty(name));
     for (n, (cause, name)) in omitted.iter().take(OMITTED_MAX).enumerate() {
         let separator = if n == 0 { "; left out" } else { "," };
-        line += &format!("{separator} {name} ({cause})");
+        let is_partly_sent = snapshot
+            .manifest
+            .files()
+            .any(|(it, _)| it.starts_with(name));
+        let part = if is_partly_sent { "the rest of " } else { "" };
+        line += &format!("{separator} {part}{name} ({cause})");
     }
     if omitted.len() > OMITTED_MAX {
         line += " and more; see `allot project show`";

@@ -169,8 +169,32 @@ class Commands(Cluster):
         for n, command in enumerate(["'sort {} > {}.sorted'", "--project . 'sort {} > {}.sorted'"]):
             resume = f"allot map --joblog ../jobs{n} --resume {command} ::: a 'b c'"
             self.assertNotIn("since the last run", self.sh(f"echo 1 | tee a 'b c'; {resume}; {resume}")[1])
-            self.assertIn("b c is new or has changed since", self.sh(f"sleep 0.1; echo 2 > 'b c'; {resume}")[1])
+            said = self.sh(f"sleep 0.1; echo 2 > 'b c'; {resume}; {resume}")[1]
+            self.assertEqual(said.count("b c is new or has changed since"), 2, said)
             self.assertIn("a.sorted was deleted or moved since", self.sh(f"touch ../jobs{n}; rm a.sorted; {resume}")[1])
+
+    def test_the_last_submission_takes_the_name_in_any_order_of_arrival(self):
+        self.write("go.sh", "echo $1 > out")
+        for order in ("$old $new", "$new $old"):
+            printed, said = self.sh(f"""old=$(submit -- sh go.sh old); new=$(submit -- sh go.sh new)
+                for id in {order}; do allot job wait $id >&2; done; cat out out.~$old.0~; rm out*""")
+            self.assertEqual((printed, "out.~" in said), ("new\nold\n", True), said)
+
+    def test_an_ignored_file_is_sent_by_its_absolute_path_and_noted_in_a_script(self):
+        self.write(".gitignore", "data/\nempty/\n")
+        for name in ("data/s1.fq", "data/other"):
+            self.write(name, "read\n")
+        self.write("go.sh", "cat $1 > out")
+        for command in ["run -- sh go.sh", "job run --wait -- sh go.sh", "map sh go.sh :::"]:
+            printed, said = self.sh(f"mkdir -p empty; allot {command} $PWD/data/s1.fq >&2; cat out; rm out")
+            self.assertEqual((printed, "empty" in said, "mentions" in said), ("read\n", False, False), said)
+        self.assertIn("left out the rest of data (ignored)", self.sh("allot run -- sh go.sh data/s1.fq")[1])
+        for script, has_note in [
+            ("cat data/s$N.fq", True), ('cat "$PWD/data/s${N}.fq"', True), ("true f'data/s{n}.fq'", True), ("wc <data/s1.fq", True),
+            ("echo >> data/s1.fq", True), ("rm -f data/s1.fq", True), ('echo > "data/s$N.fq"', False), ("cat data/s2.fq data/t$N", False),
+        ]:
+            self.write("go.sh", f"exit; {script}")
+            self.assertEqual("is left out; if it reads" in self.sh("allot run -- sh go.sh")[1], has_note, script)
 
     def test_a_map_may_list_the_ignored_directory_that_is_its_input(self):
         self.write(".gitignore", "data/\n")
@@ -765,6 +789,16 @@ class Executor(Cluster):
         self.assertIn("the files of unfinished calls may be incomplete", said)
         self.assertIn("the program was killed, so its workers stop", said)
         self.assertNotIn("killed", self.python("Executor(1, cpus=0.1, mem=128).submit(int)")[1])
+
+    def test_a_call_that_gets_the_path_of_an_ignored_file_has_a_note(self):
+        self.write(".gitignore", "data/\n")
+        self.write("data/a.fq", "")
+        _, said = self.python("""
+            with Executor(1, cpus=0.1, mem=128) as pool:
+                pool.submit(Path.touch, Path("data/new.txt")).result()
+                list(pool.map(os.path.exists, ["data/a.fq", "data/none.csv", "main.py", "0.5"]))
+            """)
+        self.assertEqual(re.findall(r"a call gets (\S+), which was not sent", said), ["data/a.fq"], said)
 
     def test_a_protected_file_that_comes_later_is_named(self):
         _, said = self.python("""

@@ -66,6 +66,14 @@ impl ProjectRequest {
     pub fn choose(&self) -> Result<ProjectChoice, ProjectError> {
         let mut choice = self.select()?;
         if let Some(selection) = &mut choice.selection {
+            // A file that is too large may be on a shared file system, so it only gets a note.
+            if let Ok(start) = self.current.strip_prefix(&selection.root)
+                && !self.named.absolute.is_empty()
+                && let absolute = self.named.absolute.iter().map(|it| start.join(it))
+                && let Ok(larger) = selection.clone().with_named(&absolute.collect())
+            {
+                *selection = larger;
+            }
             let mentioned = Mentions::find(selection, &self.current, &self.named);
             selection.mentioned = mentioned.absolute;
             (selection.notes, selection.texts) = (mentioned.notes, mentioned.texts);

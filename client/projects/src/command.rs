@@ -45,6 +45,8 @@ pub struct NamedPaths {
     pub has_program: bool,
     /// A file that it names through `..`.
     pub outside: Option<PathBuf>,
+    /// The files of that directory that it names by absolute paths. Those alone send no project.
+    pub(crate) absolute: BTreeSet<PathBuf>,
     /// Its words, with a space between them.
     pub(crate) line: Vec<u8>,
 }
@@ -67,7 +69,12 @@ impl NamedPaths {
         }
         let outside = (texts.iter().map(|it| as_path(it)))
             .find(|it| it.starts_with("..") && directory.join(it).is_file());
+        let absolute = texts.iter().filter_map(|it| {
+            let path = as_path(it).strip_prefix(directory).ok()?;
+            existing(&path.as_os_str().as_bytes().to_vec()).filter(|_| as_path(it).is_file())
+        });
         Self {
+            absolute: absolute.collect(),
             paths,
             has_program,
             outside: outside.map(Path::to_owned),
@@ -104,7 +111,7 @@ fn patterns(line: &[u8]) -> Vec<String> {
 
 /// Turns `in.$i` into `in.*`. `None` if the text around the variables is too little to name a file,
 /// or if the first directory is a variable, which is usually absolute.
-fn any_value_of_variables(word: &str) -> Option<String> {
+pub(crate) fn any_value_of_variables(word: &str) -> Option<String> {
     let Some((start, rest)) = word.split_once('$') else {
         return Some(word.to_owned());
     };

@@ -2,7 +2,7 @@
 //!
 //! Everything here blocks, and nothing uses the network. The modules follow a command:
 //!
-//! - On the user's machine, [`command`] finds the files that it or its `scripts` name, and [`choice`] decides what
+//! - On the user's machine, [`command`] finds the files that it or its `scripts` name (`unsent_mentions` those that it lacks), and [`choice`] decides what
 //!   goes with it. [`selection`] lists the files, without the [`omission`]s and what `ignore_files`
 //!   exclude, with the help of `git` and within the limits of `size`. [`snapshot`] reads them into a
 //!   [`manifest`] of [`digest`]s with their `origin`, and `named_files` those of one input of a map.
@@ -60,6 +60,7 @@ mod size;
 pub mod snapshot;
 pub mod task;
 mod tracked;
+mod unsent_mentions;
 mod variables;
 mod watch;
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use crate::collation::collation_for;
 use crate::command::NamedPaths;
 use crate::files::{self, as_path};
-use crate::omission::OmissionCause;
 use crate::selection::Selection;
+use crate::unsent_mentions;
 
 /// Programs read these without being told.
 pub(crate) const BUILD_FILES: [&[u8]; 4] = [b"GNUmakefile", b"Makefile", b"Snakefile", b"makefile"];
@@ -95,7 +95,7 @@ impl CommandTexts {
     }
 }
 
-fn is_in_path(byte: &u8) -> bool {
+pub(crate) fn is_in_path(byte: &u8) -> bool {
     !byte.is_ascii() || byte.is_ascii_alphanumeric() || b"+-./@_".contains(byte)
 }
 
@@ -196,7 +196,7 @@ impl Mentions {
         Self {
             collation: collation_for(&texts),
             notes: Vec::from_iter(
-                pattern_note(&texts, selection, start)
+                unsent_mentions::note(&texts, selection, start)
                     .into_iter()
                     .chain(git_note(&texts, selection)),
             ),
@@ -214,60 +214,13 @@ impl Mentions {
 }
 
 /// The rest of each line after this program, in a script or as the start of a list of arguments.
-fn commands<'a>(text: &'a [u8], program: &'a str) -> impl Iterator<Item = &'a [u8]> {
+pub(crate) fn commands<'a>(text: &'a [u8], program: &'a str) -> impl Iterator<Item = &'a [u8]> {
     memchr::memmem::find_iter(text, program.as_bytes()).filter_map(move |at| {
         let rest = &text[at + program.len()..];
         let rest = &rest[..rest.len().min(COMMAND_LEN_MAX)];
         let rest = rest.split(|it| *it == b'\n').next()?;
         let is_word = (at == 0 || !is_in_path(&text[at - 1])) && b" \"'".contains(rest.first()?);
         is_word.then_some(rest)
-    })
-}
-
-/// The first match of a pattern with directories that was left out.
-fn unsent_match(pattern: &str, selection: &Selection, start: &Path) -> Option<PathBuf> {
-    /// A pattern that needs more is probably sent by its directory, or has a note from the agent.
-    const MATCHES_MAX: usize = 2000;
-    let (first, _) = pattern.split_once('/')?;
-    if pattern.contains("**") || pattern.contains("..") || first.is_empty() || first.contains('*') {
-        return None;
-    }
-    let top = glob::Pattern::escape(selection.root.join(start).to_str()?);
-    let matches = glob::glob(&format!("{}/{pattern}", top.trim_end_matches('/'))).ok()?;
-    matches.take(MATCHES_MAX).flatten().find_map(|path| {
-        let path = path.strip_prefix(&selection.root).ok()?;
-        let cause = path.ancestors().find_map(|it| selection.omitted.get(it));
-        (cause == Some(&OmissionCause::Ignored)
-            && !selection.entries.contains_key(path.as_os_str().as_bytes()))
-        .then(|| path.to_owned())
-    })
-}
-
-/// Nothing on the agent shows a listing of the directory in which a command starts, or a lookup of a
-/// missing file.
-fn pattern_note(texts: &[Vec<u8>], selection: &Selection, start: &Path) -> Option<String> {
-    let lines = texts.iter().flat_map(|it| it.split(|it| *it == b'\n'));
-    let lines = lines.filter(|it| it.contains(&b'*') && commands(it, "rm").next().is_none());
-    let words = lines.flat_map(|it| it.split(|it| !is_in_path(it) && *it != b'*'));
-    let words = words.filter_map(|it| str::from_utf8(it.strip_prefix(b"./").unwrap_or(it)).ok());
-    let is_pattern =
-        |it: &&str| it.contains('*') && it.contains('.') && it.ends_with(char::is_alphanumeric);
-    let patterns = BTreeSet::from_iter(words.filter(is_pattern))
-        .into_iter()
-        .take(MENTIONED_MAX);
-    patterns.filter_map(|it| glob::Pattern::new(it).ok()).find_map(|pattern| {
-        if let Some(path) = unsent_match(pattern.as_str(), selection, start) {
-            let directory = PathBuf::from_iter(Path::new(pattern.as_str()).iter().take_while(|it| !it.as_bytes().contains(&b'*')));
-            return Some(format!("the command mentions {pattern}, but {} is left out; if it reads such files, add `!/{}/` to .allotignore", path.display(), start.join(directory).display()));
-        }
-        let (path, _) = selection.omitted.iter().find(|(path, cause)| {
-            **cause == OmissionCause::Ignored
-                && path.parent() == Some(start)
-                && !selection.entries.contains_key(path.as_os_str().as_bytes())
-                && path.file_name().is_some_and(|it| !is_hidden(it.as_ref()) && pattern.matches_path(it.as_ref()))
-        })?;
-        let (path, line) = (path.display(), start.join(pattern.as_str()));
-        Some(format!("the command mentions {pattern}, but {path} is left out; if it reads such files, add `!/{}` to .allotignore", line.display()))
     })
 }
 

@@ -381,7 +381,7 @@ impl Selection {
         Some(target.into_os_string().into_vec())
     }
 
-    fn with_named(mut self, named: &BTreeSet<PathBuf>) -> Result<Self, ProjectError> {
+    pub(crate) fn with_named(mut self, named: &BTreeSet<PathBuf>) -> Result<Self, ProjectError> {
         for path in named {
             if self.add_named(path).is_err() {
                 self.omitted.insert(path.clone(), OmissionCause::Unreadable);

@@ -33,6 +33,8 @@ enum Placement {
     ReplaceSeen,
     /// It takes the name of an earlier result, which is kept for a while.
     KeepEarlier,
+    /// It takes the name of an earlier submission's result that has arrived since, which moves beside it.
+    Overtake,
     AlreadyThere,
     /// Another command has made the same change. If both have appended or counted, one is missing.
     MadeTwice,
@@ -128,6 +130,10 @@ impl ExistingFile {
         };
         let has_data = self.stamp.kind().is_file() && self.stamp.len > 0;
         let is_change = has_data && result.is_own_name && base != Some(result.contents);
+        let is_older = (self.origin.as_ref())
+            .is_some_and(|it| (1..origin.submitted_ns).contains(&it.submitted_ns));
+        let overtakes =
+            is_older && result.is_own_name && self.stamp.kind().is_file() && !result.shares_results;
         match (is_earlier, is_equal) {
             _ if is_seen && is_equal => Placement::Replace,
             _ if is_seen => Placement::ReplaceSeen,
@@ -136,6 +142,7 @@ impl ExistingFile {
             (true, false) => Placement::KeepEarlier,
             (false, true) if is_change && !self.is_users() => Placement::MadeTwice,
             (false, true) => Placement::AlreadyThere,
+            (false, false) if overtakes => Placement::Overtake,
             (false, false) => Placement::NextName,
         }
     }
@@ -194,7 +201,10 @@ impl ResultDelivery<'_> {
                         return Ok(name);
                     }
                     Placement::NextName => break,
-                    Placement::Replace | Placement::ReplaceSeen | Placement::KeepEarlier => {}
+                    Placement::Replace
+                    | Placement::ReplaceSeen
+                    | Placement::KeepEarlier
+                    | Placement::Overtake => {}
                 }
                 let is_file = stamp.is_some_and(|it| it.kind().is_file());
                 let renaming = (
@@ -252,6 +262,23 @@ impl ResultDelivery<'_> {
             existing.stamp.kind().is_file() && attributes::is_foreign(directory, name, &self.draft);
         if is_foreign && !attributes::may_rewrite(directory, name, header) {
             return Ok(Vacancy::Blocked);
+        }
+        if let Some(older) = (existing.origin.as_ref()).filter(|_| placement == Placement::Overtake)
+        {
+            // A database must stay beside its journals.
+            if is_foreign || journals::is_database(directory, name) {
+                return Ok(Vacancy::Blocked);
+            }
+            let mut names = older.versions_of(name).skip(1);
+            let is_free = |it: &Vec<u8>| FileStamp::at(directory, it).is_ok_and(|it| it.is_none());
+            let moved = |it: &Vec<u8>| rename((directory, name), (directory, it), true).is_ok();
+            let Some(beside) = names.find(is_free).filter(moved) else {
+                return Ok(Vacancy::Blocked);
+            };
+            let paths = [name, &beside].map(|it| files::join(directory_path, it));
+            let [path, beside] = paths.map(|it| files::as_path(&it).to_owned());
+            self.report.note(ResultNote::Overtaken(path, beside));
+            return Ok(Vacancy::Free);
         }
         self.remove_journals(directory, directory_path, name);
         if placement == Placement::KeepEarlier {

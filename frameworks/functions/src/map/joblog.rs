@@ -155,7 +155,10 @@ impl JobLog {
             let (done, len) = this.read_log(is_success)?;
             (finished.items, log_len) = (this.read_results(done)?, len);
         }
-        this.log.set_len(log_len)?;
+        // The log's time says when an item last ran.
+        if this.log.metadata()?.len() != log_len {
+            this.log.set_len(log_len)?;
+        }
         this.results.set_len(this.results_len)?;
         this.lines.extend(COLUMNS.bytes().filter(|_| log_len == 0));
         this.frames

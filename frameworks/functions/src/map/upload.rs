@@ -127,7 +127,16 @@ impl Uploads {
     /// A path below this directory, and its metadata if it exists. The parent of a missing one goes
     /// into `files`, because a command that writes there needs it.
     fn find(&mut self, text: &[u8], files: &mut Vec<JobFile>) -> Option<(PathBuf, fs::Metadata)> {
-        let written = Path::new(OsStr::from_bytes(text));
+        let mut written = Path::new(OsStr::from_bytes(text));
+        // A project lies at the user's path, so its absolute paths work.
+        if written.is_absolute()
+            && self.project.is_some()
+            && let Ok(current) = std::env::current_dir()
+            && let Ok(below) = written.strip_prefix(current)
+            && written.is_file()
+        {
+            written = below;
+        }
         if text.len() > PATH_LEN_MAX || written.is_absolute() {
             return None;
         }
