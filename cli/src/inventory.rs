@@ -365,6 +365,7 @@ pub(crate) async fn warn_of_data(ctx: &CliContext, agent: &AgentView) {
     if n_volumes == 0 {
         return;
     }
+    names.dedup();
     names.truncate(NAMED_MAX);
     let fix = match agent.state == "registered" {
         true => "Before you decommission the node, run `allot volume move VOLUME --to NODE`",

@@ -258,7 +258,12 @@ impl TableRow for VolumeRow {
             size(volume.size_mib),
             size(volume.used_mib),
             volume.node.as_str().into(),
-            self.backed_up_at.map_or_else(|| "-".to_owned(), ago).into(),
+            match self.backed_up_at {
+                Some(at) => ago(at).into(),
+                // Only its agent knows.
+                None if volume.data.is_none() => "unknown".into(),
+                None => "-".into(),
+            },
         ]
     }
 }

@@ -120,7 +120,7 @@ impl ServicesApiClient {
         };
         let explain = |app: &Value| {
             let [id, headline, next] = ["id", "headline", "next"].map(|key| text(app, key));
-            format!("{id}: {headline}; {next}")
+            format!("{id}: {headline} {next}")
         };
         let started = Instant::now();
         loop {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use allotment_operator::apps::AppsRequest;
 use allotment_operator::status::{ProblemSeverity, StatusProblem};
-use allotment_services::internal::may_hold_data;
+use allotment_services::internal::{REMOVED_OWNER, may_hold_data};
 use hyper::Method;
 use serde_json::Value;
 
@@ -18,10 +18,16 @@ const BACKUP_AGE_MAX_SECONDS: i64 = 2 * 86_400;
 /// The commands have their answer without the volumes.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Whether only a deleted app has had it, on a node that has left.
+fn is_lost_unowned(volume: &ListedVolume) -> bool {
+    volume.data.is_none() && (volume.owner.as_ref()).is_some_and(|it| it.ends_with(REMOVED_OWNER))
+}
+
 /// A plugin has the data of an external volume, and `allot backup` that of Kubernetes' control plane.
 pub(crate) fn needs_backup(volume: &ListedVolume) -> bool {
     volume.kind != ListedVolumeKind::External
         && volume.state != ListedVolumeState::Incomplete
+        && !is_lost_unowned(volume)
         && !volume
             .owner
             .as_ref()
@@ -43,7 +49,7 @@ pub(crate) async fn problems(ctx: &CliContext) -> Vec<StatusProblem> {
     let unusable = all
         .volumes
         .iter()
-        .filter(|it| [Missing, Leaving, Incomplete].contains(&it.state));
+        .filter(|it| [Missing, Leaving, Incomplete].contains(&it.state) && !is_lost_unowned(it));
     let orphans = BTreeSet::from_iter(
         all.volumes
             .iter()

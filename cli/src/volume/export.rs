@@ -250,6 +250,16 @@ async fn to_directory(
             ));
         }
     }
+    let mut orphans = std::collections::BTreeSet::new();
+    for twin in pending
+        .iter()
+        .filter(|it| it.is_orphan && !orphans.insert(&it.id))
+    {
+        output::note(&format!(
+            "several nodes have a copy of {} that no app uses, and one may be stale, although all archives get the present time",
+            twin.id
+        ));
+    }
     if pending.is_empty() {
         output::note("there are no volumes");
     }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use allotment_framework_sdk::runtime::volumes::VolumeClaim;
 use allotment_proto::allot::{VolumeRef, VolumeSeal};
 use anyhow::{Context as _, bail};
 
@@ -155,6 +156,23 @@ async fn move_one(
     report(ctx, "moved", &ids(&volumes), host)
 }
 
+fn name_of(volume: &ListedVolume) -> &str {
+    volume.id.rsplit('/').next().unwrap_or_default()
+}
+
+fn has_namesake(all: &VolumeInventory, volume: &ListedVolume) -> bool {
+    let key = (volume.kind, &volume.agent_id, name_of(volume));
+    (all.volumes.iter()).any(|it| (it.kind, &it.agent_id, name_of(it)) == key && it.id != volume.id)
+}
+
+/// Tells deleted apps that a named volume is gone, so that it is not missed if its node leaves.
+async fn release_apps(ctx: &CliContext, volume: &ListedVolume) -> anyhow::Result<()> {
+    let (mut claimed, mut claim) = (volume.clone(), VolumeClaim::default());
+    claim.instance = format!("named:{}@{}", name_of(volume), volume.agent_id);
+    claimed.claims = vec![(ctx.services_url().await?.to_string(), claim)];
+    claimed.reassign(None, false).await
+}
+
 /// Lets deleted apps follow a named volume when they return. Their framework knows it only by its name.
 pub(super) async fn notify_apps(
     ctx: &CliContext,
@@ -162,15 +180,10 @@ pub(super) async fn notify_apps(
     volume: &ListedVolume,
     to: &str,
 ) -> anyhow::Result<()> {
-    let name = |it: &ListedVolume| it.id.rsplit('/').next().unwrap_or_default().to_owned();
-    let is_namesake = |it: &ListedVolume| {
-        (it.kind, &it.agent_id, name(it)) == (volume.kind, &volume.agent_id, name(volume))
-            && it.id != volume.id
-    };
     let cause = match ctx.services_url().await {
-        _ if all.volumes.iter().any(is_namesake) => "another host user has a volume of that name",
+        _ if has_namesake(all, volume) => "another host user has a volume of that name",
         Err(_) => "the services framework is not running",
-        Ok(url) => return volume.reassign_named(&url, &name(volume), to).await,
+        Ok(url) => return volume.reassign_named(&url, name_of(volume), to).await,
     };
     output::note(&format!(
         "no app follows the volume, because {cause}; give an app that mounts it the label ALLOT_DATA_ABANDON={}, and pin it to the new node",
@@ -284,6 +297,12 @@ pub(super) async fn remove(
     volume.reassign(None, false).await?;
     for (data, _, node) in &stored {
         node.destroy(ctx, data).await?;
+    }
+    if volume.kind == ListedVolumeKind::Named
+        && volume.claims.is_empty()
+        && !has_namesake(&all, volume)
+    {
+        let _may_not_run = release_apps(ctx, volume).await;
     }
     if !stored.is_empty() {
         output::note(super::KEPT_NOTE);

@@ -334,6 +334,38 @@ class Cluster(unittest.TestCase):
         self.assertEqual((code, "a service is down" in said), (1, True), said)
         allot("app", "rm", "/gone/db", "--wait")
 
+    def test_the_volume_of_a_removed_app_is_not_replaced_while_its_node_is_away(self):
+        for name in ("away", "spent"):
+            file = json.loads((host.ROOT / project(name, name=f"{name}_data")).read_text())
+            file["services"]["db"]["deploy"] = {"placement": {"constraints": ["node.hostname == twelve"]}}
+            save(f"{name}.yml", file)
+        with agent("twelve", host.ROOT / "twelve"):
+            for name in ("away", "spent"):
+                allot("app", "import", f"{name}.yml", "--wait")
+                wait_for_text(f"/{name}/db", "/data/starts", "x\n")
+                allot("app", "rm", f"/{name}", "--group", "--wait")
+            allot("volume", "export", "away_data", "away.tar")
+            allot("volume", "rm", "spent_data")
+        file = json.loads((host.ROOT / project("away", name="away_data")).read_text())
+        imports = [save("renamed.yml", file | {"services": {"pg": file["services"]["db"]}}), save("other.yml", file | {"name": "other"})]
+        for is_removed in (False, True):
+            for name in imports:
+                code, said = attempt("app", "import", name)
+                self.assertEqual((code, "last used on twelve" in said, "created empty" in said), (2, True, False), said)
+            if not is_removed:
+                allot("node", "rm", "twelve")
+        host.wait_until("the claim", lambda: "/away/db (removed)" in allot("volume", "list"))
+        self.assertNotIn("spent_data", allot("volume", "list"))
+        self.assertNotIn("away_data", attempt("status")[1])
+        allot("volume", "import", "away_data", "away.tar", "--to", "two")
+        allot("app", "import", imports[0], "--wait")
+        wait_for_text("/away/pg", "/data/starts", "x\nx\n")
+
+        allot("app", "scale", "/away/pg", 0, "--wait")
+        self.assertNotIn("two writers", allot("app", "import", "away.yml", "--wait"))
+        self.assertIn("starts beside /away/db", allot("app", "scale", "/away/pg", 1, "--wait"))
+        allot("app", "rm", "/away", "--group", "--wait")
+
     def test_a_renamed_service_hears_that_its_anonymous_volume_stays_behind(self):
         service = {"image": image.name("plain"), "command": ["sleep", "600"], "stop_grace_period": "0s", "volumes": ["/data"]}
         allot("app", "import", save("anon.yml", {"name": "anon", "services": {"a": service}}), "--wait")

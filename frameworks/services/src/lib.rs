@@ -24,6 +24,8 @@ pub mod internal {
     pub use crate::compose::error::ClusterImportError;
     use crate::compose::{ComposeContext, GroupStorage, Imported};
 
+    pub use crate::core::locations::REMOVED_OWNER;
+
     /// Whether a writable mount of this host path counts as data.
     pub fn may_hold_data(path: &std::path::Path) -> bool {
         crate::core::data::may_hold_data(path)

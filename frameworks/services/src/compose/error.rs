@@ -82,8 +82,8 @@ pub enum ComposeError {
     )]
     UnknownDependency { key: String, name: String },
     #[error(
-        "services.{service} would write to the data of {app}, which is not in the file but still \
-         runs; if you renamed it, run `allot app scale {app} 0 --wait` first"
+        "services.{service} would write to the data of {app}, which is not in the file and not \
+         scaled to 0; if you renamed it, run `allot app scale {app} 0 --wait` first"
     )]
     SecondWriter { service: String, app: String },
     #[error(

@@ -45,6 +45,17 @@ impl GroupStorage {
             .filter(|it| !it.is_empty())
     }
 
+    /// The host on which a deleted app has left this named volume, unless that can be asked.
+    fn absent_holder(&self, source: &LocalSource) -> Option<&str> {
+        let mut hosts = self.last_copies.get(source.volume_name()?)?.values();
+        let responds = |host: &str| {
+            self.agents
+                .iter()
+                .any(|it| it.host == host && !it.is_silent)
+        };
+        hosts.find(|it| !responds(it)).map(String::as_str)
+    }
+
     /// Those on which apps use it, or else those that have files in it, or else those that have it at all.
     fn holders(&self, source: &LocalSource) -> Agents {
         if let Some(needed) = self.needed(source) {
@@ -268,7 +279,8 @@ fn note_loss(
         service.has_had(source, project) && present.apps.contains_key(&label(&service.name));
     let had_data =
         present.places.values().any(|it| it.used.contains(source)) && !service.adopts(source);
-    let is_on_lost_node = present.needed(source).is_some() && present.holders(source).is_empty();
+    let is_on_lost_node = present.absent_holder(source).is_some()
+        || present.needed(source).is_some() && present.holders(source).is_empty();
     match source {
         LocalSource::NamedVolume(_) if had_data && !is_on_lost_node => notes.add(format!(
             "{source} no longer exists, and is created empty; `allot volume list --destroyed` shows whether you can restore it"
@@ -340,6 +352,7 @@ fn note_separation(
     let own = pinned(service).or_else(tie);
     if let Some(own) = own.filter(|it| !it.is_empty() && it.is_disjoint(&current))
         && !current.is_empty()
+        && own.iter().all(|it| !present.agents[*it].is_silent)
         && !present.is_shared(source)
         && !service.is_global()
         && !service.has_copy_per_host(source, project)
@@ -380,6 +393,15 @@ fn check_source(
             project,
             notes,
         );
+    }
+    if let Some((host, name)) =
+        (present.absent_holder(source).zip(source.volume_name())).filter(|_| !is_per_host)
+    {
+        let cause = format!("it was last used on {host}, whose agent does not respond or has left");
+        let fix = format!(
+            "bring that agent back; if it is lost, run `allot node rm {host}` and `allot volume import {name} FILE --to NODE`"
+        );
+        return reject(subject, (cause, fix), project, notes);
     }
     let is_unneeded = source.volume_name().is_some() && present.needed(source).is_none();
     if is_unneeded

@@ -14,7 +14,7 @@ use super::fields::ComposeWarnings;
 use super::mounts::{self, ComposeVolume, VolumeMount};
 use super::service::ComposeService;
 use super::{Project, label};
-use crate::core::data::{EXCLUSIVE, LocalSource};
+use crate::core::data::{EXCLUSIVE, LocalSource, repository};
 use crate::core::options::{DATA, UPDATE_PREFIX};
 use crate::core::storage::{AppStorage, ImageLookup};
 
@@ -319,11 +319,6 @@ fn keep_anonymous(
     service.add_persistent(&directory);
     service.mount_volume(&directory, mount);
     Ok(())
-}
-
-fn repository(image: &str) -> &str {
-    let name = image.rsplit('/').next().unwrap_or_default();
-    name.split([':', '@']).next().unwrap_or_default()
 }
 
 /// Rejects a new service while the app of its earlier name still writes the same data, and says that

@@ -42,6 +42,8 @@ pub struct GroupStorage {
     pub(crate) host_user: Option<String>,
     /// For each of those that an app of any group mounts, its agents with their hosts.
     pub(crate) needed_copies: BTreeMap<String, BTreeMap<String, String>>,
+    /// The same for those whose apps are all deleted.
+    pub(crate) last_copies: BTreeMap<String, BTreeMap<String, String>>,
     /// For each host path, the hosts on which the exclusive apps that the caller may view write to it.
     pub(crate) written_paths: BTreeMap<PathBuf, BTreeSet<String>>,
     /// The import adds these three: the agents' answers, that of `/v1/images`, and whether it has
@@ -156,6 +158,7 @@ impl ServicesCore {
         let host_user = self.host_user_for(group, caller);
         let mut storage = GroupStorage {
             needed_copies: self.needed_copies(&host_user),
+            last_copies: self.last_copies(&host_user),
             written_paths: self.written_paths(caller),
             host_user: Some(host_user),
             ..GroupStorage::default()

@@ -93,6 +93,7 @@ impl ServicesCore {
             self.overlap_warning(app),
             self.dropped_volume_warning(app),
             self.separation_warning(app),
+            self.twin_warning(app),
             self.closed_warning(app),
             self.stale_warning(app),
         ];

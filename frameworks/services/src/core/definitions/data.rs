@@ -122,6 +122,12 @@ impl Storage {
     }
 }
 
+/// The name of an image without its registry and its tag.
+pub(crate) fn repository(image: &str) -> &str {
+    let name = image.rsplit('/').next().unwrap_or_default();
+    name.split([':', '@']).next().unwrap_or_default()
+}
+
 impl AppDefinition {
     fn storage(&self) -> Vec<Storage> {
         let volumes = self.container.iter().flat_map(|it| &it.volumes);

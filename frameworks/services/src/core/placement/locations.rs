@@ -8,6 +8,7 @@
 mod dropped;
 mod named;
 mod recording;
+mod unowned;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -27,6 +28,7 @@ use crate::core::options::DATA_HOSTS;
 use crate::core::{ServicesCore, ports};
 
 pub(crate) use self::named::NamedVolumeCopy;
+pub use self::unowned::REMOVED_OWNER;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::core) struct DataLocation {
@@ -66,6 +68,12 @@ pub(in crate::core) struct AppDataRecord {
     /// The host user under whom agents store its named volumes.
     #[serde(skip_serializing_if = "Option::is_none")]
     host_user: Option<String>,
+    /// The role whose members may see its named volumes, also after its deletion.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    role: Option<String>,
+    /// The named volumes that were removed after its deletion.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    removed: BTreeSet<String>,
 }
 
 /// Where an app's next instance may start.
@@ -310,6 +318,24 @@ impl ServicesCore {
         let (id, record) = others
             .find(|(_, it)| !it.locations.is_empty() && it.locations.iter().all(is_separate))?;
         Some((id.clone(), record.locations.clone()))
+    }
+
+    /// A running app of the same program that writes this stopped one's data, as after a rename.
+    pub(in crate::core) fn running_twin(&self, app: &AppDefinition) -> Option<AppId> {
+        let has_task = |id: &AppId| self.instances_of(id).any(|it| it.task.is_some());
+        let has_run = (self.data_records.get(&app.id)).is_some_and(|it| !it.locations.is_empty());
+        if app.instances == 0 || !app.is_labelled_exclusive() || !has_run || has_task(&app.id) {
+            return None;
+        }
+        let (written, program) = (app.written_sources(), app.image().map(data::repository)?);
+        let is_twin = |other: &AppDefinition| {
+            (other.image().map(data::repository), &other.args) == (Some(program), &app.args)
+                && !other.written_sources().is_disjoint(&written)
+        };
+        let mut others = self.related_records(&app.id, &written).map(|(id, _)| id);
+        let twin = others
+            .find(|id| has_task(id) && self.apps.get(*id).is_some_and(|it| is_twin(&it.spec)));
+        twin.cloned()
     }
 
     /// Lets the other apps of the group state their demand again, because it may follow this app.

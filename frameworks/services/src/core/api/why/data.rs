@@ -162,6 +162,17 @@ impl ServicesCore {
         })
     }
 
+    pub(in crate::core) fn twin_warning(&self, app: &AppDefinition) -> Option<Warning> {
+        let twin = self.running_twin(app)?;
+        Some(Warning {
+            path: app.id.to_string(),
+            message: format!(
+                "starts beside {twin}, which runs the same program on the same data; two writers \
+                 destroy a database, so if one replaces the other, scale it to 0"
+            ),
+        })
+    }
+
     /// The number of waiting instances that may start only beside their data.
     pub(crate) fn n_waiting_for_data(&self) -> u64 {
         let waiting = self

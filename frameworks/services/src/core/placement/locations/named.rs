@@ -34,6 +34,15 @@ impl<'a> NamedVolumeCopy<'a> {
         })
     }
 
+    pub(super) fn claim(self, role: String, owner: String) -> VolumeClaim {
+        let (Self { name, agent, .. }, mut claim) = (self, VolumeClaim::default());
+        (claim.id, claim.agent) = (name.to_owned(), agent.to_owned());
+        (claim.role, claim.owner) = (role, owner);
+        claim.instance = format!("{PREFIX}{name}@{agent}");
+        (claim.instance).extend(self.host_user.map(|it| format!("@{it}")));
+        claim
+    }
+
     pub(super) fn has_host_user_of(self, record: &AppDataRecord) -> bool {
         let users = self.host_user.zip(record.host_user.as_deref());
         users.is_none_or(|(one, other)| one == other)
@@ -56,7 +65,7 @@ struct VolumeUsers<'a> {
 }
 
 impl DataLocation {
-    fn agent_of(&self, name: &str) -> &str {
+    pub(super) fn agent_of(&self, name: &str) -> &str {
         self.moved.get(name).unwrap_or(&self.agent)
     }
 
@@ -123,17 +132,10 @@ impl ServicesCore {
             }
         }
         let claims = users.into_iter().map(|(volume, apps)| {
-            let (NamedVolumeCopy { name, agent, .. }, mut claim) = (volume, VolumeClaim::default());
-            (claim.id, claim.agent) = (name.to_owned(), agent.to_owned());
-            claim.role = self.role_of(apps[0]).to_string();
-            claim.owner = Vec::from_iter(apps.iter().map(|it| it.id.as_str())).join(", ");
-            claim.instance = format!("{PREFIX}{name}@{agent}");
-            claim
-                .instance
-                .extend(volume.host_user.map(|it| format!("@{it}")));
-            claim
+            let owner = Vec::from_iter(apps.iter().map(|it| it.id.as_str())).join(", ");
+            volume.claim(self.role_of(apps[0]).to_string(), owner)
         });
-        claims.collect()
+        claims.chain(self.claims_of_deleted_apps()).collect()
     }
 
     /// Whether an instance has its persistent volumes on this agent, and its named ones elsewhere.
@@ -234,6 +236,12 @@ impl ServicesCore {
             match &to {
                 Some(to) => (record.locations.iter_mut().chain(record.slots.values_mut()))
                     .for_each(|it| it.follow(&sources, volume, to)),
+                // The location stays, so that the next import says that the volume is new.
+                None if record.deleted_at.is_some() && !is_lost => {
+                    let mut agents = record.locations.iter().map(|it| it.agent_of(volume.name));
+                    let is_its_copy = agents.any(|it| it == volume.agent);
+                    (record.removed).extend(is_its_copy.then(|| volume.name.to_owned()));
+                }
                 None => {
                     record.locations.retain(stays);
                     record.slots.retain(|_, it| stays(it));
@@ -241,6 +249,7 @@ impl ServicesCore {
             }
             self.save_data_record(&app, Some(record));
             self.app_demands.remove(&app);
+            self.reconsider_followers(&app);
             self.dirty.insert(app);
             self.scheduler.wake();
         }

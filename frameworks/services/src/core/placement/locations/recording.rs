@@ -34,6 +34,7 @@ impl ServicesCore {
         if record.deleted_at.take().is_some() && !sources.iter().any(|it| record.has(it)) {
             (record.locations, record.slots) = Default::default();
         }
+        record.removed.clear();
         record.record_dropped(&sources);
         if self
             .used_locations(id, |_, task| task.started_at.is_some())
@@ -80,6 +81,7 @@ impl ServicesCore {
         self.record_paths(&app, &mut record);
         if is_by_agent {
             record.host_user = Some(self.host_user_of(&app));
+            record.role = Some(self.role_of(&app).to_string());
         }
         (record.sources, record.is_exclusive) = (sources, app.is_labelled_exclusive());
         if self.data_records.get(id) != Some(&record) {
