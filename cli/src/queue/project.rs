@@ -254,6 +254,7 @@ impl SentProject {
         self.has_note
             || !group_omitted(omitted).is_empty()
             || repository(omitted).is_some()
+            || repository_above(&self.snapshot.root).is_some()
             || origin_of(manifest).is_some_and(|it| !it.is_whole)
     }
 }
@@ -347,13 +348,7 @@ fn summary(snapshot: &Snapshot, sent_len: u64) -> String {
     if let Some(name) = repository(&snapshot.omitted) {
         line += &format!(", without {name}");
     }
-    // Tools look for their settings up to the top of the repository.
-    if let Some(top) = (snapshot
-        .root
-        .ancestors()
-        .find(|it| it.join(".git").exists()))
-    .filter(|it| *it != snapshot.root)
-    {
+    if let Some(top) = repository_above(&snapshot.root) {
         line += &format!(
             ", without the rest of the repository {}, which --project would send",
             top.display()
@@ -388,6 +383,11 @@ fn summary(snapshot: &Snapshot, sent_len: u64) -> String {
         line += "; a line `!PATH` in .allotignore sends one";
     }
     line
+}
+
+/// Tools look for their settings up to the top of the repository.
+fn repository_above(root: &Path) -> Option<&Path> {
+    (root.ancestors().find(|it| it.join(".git").exists())).filter(|it| *it != root)
 }
 
 /// The name of a version control directory, in which programs look for their revision.

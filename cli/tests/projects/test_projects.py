@@ -196,6 +196,17 @@ class Commands(Cluster):
             self.write("go.sh", f"exit; {script}")
             self.assertEqual("is left out; if it reads" in self.sh("allot run -- sh go.sh")[1], has_note, script)
 
+    def test_a_link_that_is_made_again_is_a_result(self):
+        self.write("go.sh", "ln -sfn $1 latest")
+        for command in ["allot map -j 1 sh go.sh ::: B A", "allot job wait $(submit -- sh go.sh B) $(submit -- sh go.sh A)"]:
+            printed, said = self.sh(f"sh go.sh A; {command} >&2; readlink latest* | sort | xargs; rm latest*")
+            self.assertEqual((printed, "latest.~" in said), ("A B\n", True), said)
+
+    def test_a_map_saves_the_files_for_which_the_project_has_no_room(self):
+        self.write("small.sh", """mkdir small; mount -t tmpfs -o size=1m small small; cd small
+            ! TMPDIR=$HOME allot map 'seq 400000 > {}' ::: big; seq 400000 | cmp ~/allot-results-*/big""")
+        self.assertIn(f"are saved in {self.home}/allot-results-", self.sh("unshare --mount sh -e small.sh")[1])
+
     def test_a_map_may_list_the_ignored_directory_that_is_its_input(self):
         self.write(".gitignore", "data/\n")
         for name in ("data/a/1", "data/b/2"):
@@ -799,6 +810,11 @@ class Executor(Cluster):
                 list(pool.map(os.path.exists, ["data/a.fq", "data/none.csv", "main.py", "0.5"]))
             """)
         self.assertEqual(re.findall(r"a call gets (\S+), which was not sent", said), ["data/a.fq"], said)
+
+    def test_an_executor_in_a_subdirectory_says_that_it_lacks_the_rest_of_the_repository(self):
+        self.sh("git init -q ..")
+        _, said = self.python("Executor(1, cpus=0.1, mem=128).submit(int).result()")
+        self.assertIn("without the rest of the repository", said)
 
     def test_a_protected_file_that_comes_later_is_named(self):
         _, said = self.python("""

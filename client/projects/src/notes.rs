@@ -12,7 +12,7 @@ const NOTES_MAX: usize = 10;
 pub enum ResultNote {
     #[error("{} stays, because it is not the version that the command got; the command's version is {}; if several commands write it, give each a file of its own", .0.display(), .1.display())]
     Conflict(PathBuf, PathBuf),
-    #[error("{} is this command's version; it did not get that of an earlier submission, which is now {}; if both should add to it, give each a file of its own", .0.display(), .1.display())]
+    #[error("{} is this command's version; it did not get that of an earlier submission, which is now {}; files that only that one has changed stay, so the two runs may be mixed", .0.display(), .1.display())]
     Overtaken(PathBuf, PathBuf),
     #[error("{} stays, because it is not the version that the command got; the command's version is {}; yours was not sent: if it is ignored, add `!/{}` to .allotignore, and if no project was sent, pass `--project .`", .0.display(), .1.display(), .0.display())]
     Unsent(PathBuf, PathBuf),

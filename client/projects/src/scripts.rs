@@ -182,7 +182,12 @@ fn names_below<'a>(texts: &'a [Vec<u8>], idioms: &[&str], project: &Path) -> BTr
             }
         }
     }
-    let names = names.into_iter().take(NAMES_MAX);
+    let is_mode = |name: &Path| {
+        let name = name.as_os_str().as_bytes();
+        name.len() <= 3 && name.iter().all(|it| b"+abrtwx".contains(it))
+    };
+    // A string such as "w" is the mode in which a program opens a file.
+    let names = names.into_iter().filter(|it| !is_mode(it)).take(NAMES_MAX);
     names.filter(|it| !project.join(it).exists()).collect()
 }
 

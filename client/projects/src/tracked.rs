@@ -106,8 +106,10 @@ impl TrackedEntry {
         match found.stamp.kind() {
             kind if kind != self.version.kind() => false,
             FileType::Directory => true,
+            // A link that was made again is a result, because another command may have changed it.
             FileType::Symlink => {
-                files::read_link(found.parent, found.name).ok() == self.version.contents
+                (self.stamp).is_none_or(|it| it.modified_ns == found.stamp.modified_ns)
+                    && files::read_link(found.parent, found.name).ok() == self.version.contents
             }
             _ => self.stamp == Some(found.stamp),
         }

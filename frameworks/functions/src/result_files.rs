@@ -9,7 +9,7 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use allotment_projects::delivery::ResultOrigin;
+use allotment_projects::delivery::{DeliveryError, ResultOrigin};
 use allotment_projects::internal::{LiveProject, ResultDirectory, ResultHeader, ResultNote};
 use anyhow::Context as _;
 use bytes::{Buf as _, Bytes};
@@ -94,12 +94,47 @@ impl ResultFiles {
     pub fn extract(
         &mut self,
         body: ResultBody,
-        (number, is_success): (u64, bool),
+        end: (u64, bool),
         is_whole: bool,
     ) -> anyhow::Result<ResultBody> {
         if !(body.records()).any(|it| it.is_ok_and(|it| it.file.is_some())) {
             return Ok(body);
         }
+        let error = match self.deliver(&body, end, is_whole)? {
+            Ok(printed) => return Ok(printed),
+            Err(error) => error,
+        };
+        match self.rescue(&body, end.0) {
+            Some(saved) => anyhow::bail!(
+                "{error}; the files of its command are saved in {}; correct that, and copy them or run it again",
+                saved.display()
+            ),
+            None => anyhow::bail!("{error}; correct that, and run its command again"),
+        }
+    }
+
+    /// Writes a command's files into a new temporary directory, because its worker does not keep them.
+    fn rescue(&self, body: &ResultBody, number: u64) -> Option<PathBuf> {
+        let mut builder = tempfile::Builder::new();
+        let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+        let directory = builder
+            .prefix("allot-results-")
+            .permissions(private)
+            .tempdir()
+            .ok()?;
+        let mut files = Self::new(directory.path().to_owned(), self.submitted_ns, true);
+        files.start.clone_from(&self.start);
+        files.deliver(body, (number, true), true).ok()?.ok()?;
+        Some(directory.keep())
+    }
+
+    /// The inner error names the first file that cannot be written.
+    fn deliver(
+        &mut self,
+        body: &ResultBody,
+        (number, is_success): (u64, bool),
+        is_whole: bool,
+    ) -> anyhow::Result<Result<ResultBody, DeliveryError>> {
         let directory = match &mut self.directory {
             Some(directory) => directory,
             none => {
@@ -178,10 +213,7 @@ impl ResultFiles {
             _ => true,
         });
         self.notes.append(&mut report.notes);
-        if let Some(error) = failure {
-            anyhow::bail!("{error}; correct that, and run its command again");
-        }
-        Ok(printed)
+        Ok(failure.map_or(Ok(printed), Err))
     }
 }
 

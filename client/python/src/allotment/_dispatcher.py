@@ -299,6 +299,7 @@ class Dispatcher(threading.Thread):
         if text not in self._notes and len(self._notes) < NOTES_MAX:
             self._notes.add(text)
             text = re.sub(r"`--project ([./]+)`", r'`project="\1"`', text)
+            text = re.sub(r"(?<=with )--project|(?<=which )--project", "`project=`", text)
             text = f"allotment: {text}{'; further notes are omitted' * (len(self._notes) == NOTES_MAX)}"
             log.warning("%s", text)
             # A script that logs only to a file would hide that its results differ.
