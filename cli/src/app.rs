@@ -7,10 +7,11 @@
 //! - [`view`]: lists and details of apps.
 //! - [`diff`]: previews of a change.
 //! - `run`: an app from flags. `network`: names, published ports and closed groups.
-//! - `import`, `pods`, `policies`, `versions`, `logs`, `wait`: the features of the same names.
+//! - `import`, `image_volumes`, `pods`, `policies`, `versions`, `logs`, `wait`: the features of the same names.
 
 mod api;
 mod diff;
+mod image_volumes;
 mod import;
 mod logs;
 mod network;
@@ -348,6 +349,7 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
                     body
                 }
             };
+            image_volumes::note_unmounted(&api, &path(&app), &body).await;
             let (method, target, kind) = if is_group(&body) {
                 (Method::PUT, group_path(&app, change.force)?, "group")
             } else if is_pod(&body) || api.pod(&app).await?.is_some() {
@@ -489,6 +491,7 @@ async fn add(
         let request = AppsRequest::create().force_if(change.force);
         (request.into_parts(), format!("app {id} added"))
     };
+    image_volumes::note_unmounted(api, &id, &body).await;
     change.apply(ctx, api, request, Some(body), &summary).await
 }
 

@@ -80,7 +80,8 @@ pub(super) async fn read(
     {
         // Nor does one of release 0.3.0 have the other.
         if present["images"].is_object() {
-            present["images"] = images(api, &imported.group).await?;
+            let apps = imported.group["apps"].as_array().map_or(&[][..], |it| it);
+            present["images"] = super::image_volumes::declarations(api, group, apps).await?;
         }
         present["isForced"] = change.force.into();
         let convert = |present: &Value| -> anyhow::Result<Imported> {
@@ -156,19 +157,6 @@ async fn find_data(ctx: &CliContext, request: &FindDataRequest) -> anyhow::Resul
         })
     });
     Ok(all.collect())
-}
-
-/// What the images of a group's apps declare.
-async fn images(api: &ServicesApiClient, group: &Value) -> anyhow::Result<Value> {
-    let apps = group["apps"].as_array().into_iter().flatten();
-    let names = apps.map(|it| it["container"]["docker"]["image"].clone());
-    let target = format!(
-        "/v1/images/{}",
-        checked_id(group["id"].as_str().unwrap_or_default())?
-    );
-    api.request(Method::POST, &target, Some(names.collect()))
-        .await?
-        .json()
 }
 
 fn rejected(file: &str, reason: &dyn std::fmt::Display) -> CliError {

@@ -221,6 +221,7 @@ pub(super) async fn run(
     args: &AppRunArgs,
 ) -> anyhow::Result<()> {
     let (id, lookup) = (path(&args.name), AppsRequest::get(checked_id(&args.name)?));
+    super::image_volumes::note_unmounted(api, &id, &args.definition()?).await;
     if args.dry_run {
         let request = AppsRequest::create().into_parts();
         return super::diff::preview(ctx, api, request, Some(args.definition()?)).await;

@@ -347,7 +347,7 @@ class Cluster(unittest.TestCase):
             allot("volume", "export", "away_data", "away.tar")
             allot("volume", "rm", "spent_data")
         file = json.loads((host.ROOT / project("away", name="away_data")).read_text())
-        imports = [save("renamed.yml", file | {"services": {"pg": file["services"]["db"]}}), save("other.yml", file | {"name": "other"})]
+        imports = ["away.yml", save("renamed.yml", file | {"services": {"pg": file["services"]["db"]}}), save("other.yml", file | {"name": "other"})]
         for is_removed in (False, True):
             for name in imports:
                 code, said = attempt("app", "import", name)
@@ -358,13 +358,39 @@ class Cluster(unittest.TestCase):
         self.assertNotIn("spent_data", allot("volume", "list"))
         self.assertNotIn("away_data", attempt("status")[1])
         allot("volume", "import", "away_data", "away.tar", "--to", "two")
-        allot("app", "import", imports[0], "--wait")
+        allot("app", "import", "renamed.yml", "--wait")
         wait_for_text("/away/pg", "/data/starts", "x\nx\n")
 
         allot("app", "scale", "/away/pg", 0, "--wait")
         self.assertNotIn("two writers", allot("app", "import", "away.yml", "--wait"))
         self.assertIn("starts beside /away/db", allot("app", "scale", "/away/pg", 1, "--wait"))
         allot("app", "rm", "/away", "--group", "--wait")
+
+    def test_a_service_that_is_scaled_up_and_down_keeps_its_first_copy(self):
+        for name, source, deploy in [("spread", "data:/data", {"labels": {"a": "b"}}), ("pair", "/data", {})]:
+            file = json.loads((host.ROOT / project(name)).read_text())
+            service = file["services"]["db"]
+            service["volumes"] = [source]
+            allot("app", "import", save("one.yml", file), "--wait")
+            allot("task", "exec", f"/{name}/db", "--", "sh", "-c", "echo first > /data/mark")
+            first = re.search(rf"{name}_db\.\S+", allot("task", "list"))[0]
+            with agent(name, host.ROOT / name):
+                service["deploy"] = deploy | {"replicas": 2}
+                allot("app", "import", save("two.yml", file), "--wait")
+                attempt("task", "kill", first)
+                allot("app", "restart", f"/{name}/db", "--wait")
+                self.assertIn("has 2 separate copies", allot("app", "import", "one.yml", "--wait"))
+                wait_for_text(f"/{name}/db", "/data/mark", "first\n")
+                allot("app", "rm", f"/{name}", "--group", "--wait")
+                for orphan in (it for it in volumes("--orphans") if it["node"] == name):
+                    attempt("volume", "rm", orphan["id"], "--node", name)
+            allot("node", "rm", name)
+
+    def test_an_app_that_is_not_imported_hears_that_its_images_volume_is_not_kept(self):
+        self.assertIn("VOLUME at /data is empty after each", allot("app", "run", "--dry-run", "--name", "bare", image.name("volume")))
+        allot("app", "import", project("covered"), "--wait")
+        self.assertNotIn("VOLUME at /data", allot("app", "update", "/covered/db", "--dry-run", "--image", image.name("volume")))
+        allot("app", "rm", "/covered/db", "--wait")
 
     def test_a_renamed_service_hears_that_its_anonymous_volume_stays_behind(self):
         service = {"image": image.name("plain"), "command": ["sleep", "600"], "stop_grace_period": "0s", "volumes": ["/data"]}

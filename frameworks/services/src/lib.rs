@@ -24,6 +24,7 @@ pub mod internal {
     pub use crate::compose::error::ClusterImportError;
     use crate::compose::{ComposeContext, GroupStorage, Imported};
 
+    pub use crate::compose::volumes::has_mount;
     pub use crate::core::locations::REMOVED_OWNER;
 
     /// Whether a writable mount of this host path counts as data.

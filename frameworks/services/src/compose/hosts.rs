@@ -195,6 +195,7 @@ pub(super) fn place(
             note_loss(service, &source, project, notes);
             note_copies(service, &source, project, notes);
             note_separation((service, services), &source, project, notes);
+            check_last_holder(service, &source, project, notes)?;
             if !service.has_had(&source, project) {
                 check_source(service, &source, project, notes)?;
             }
@@ -271,7 +272,7 @@ fn note_loss(
                 .select(|it| place.hosts.contains(&it.host))
                 .is_empty()
     };
-    if service.place(project).is_some_and(waits) {
+    if present.places.values().any(waits) {
         return;
     }
     // The agent refuses to create the path of a service that still exists.
@@ -366,6 +367,33 @@ fn note_separation(
     }
 }
 
+/// Rejects a new app, or a new mount, of a volume that a deleted app has left on an absent node.
+fn check_last_holder(
+    service: &ComposeService,
+    source: &LocalSource,
+    project: &Project<'_>,
+    notes: &ComposeWarnings,
+) -> Result<(), ClusterImportError> {
+    let absent = (project.present.absent_holder(source)).zip(source.volume_name());
+    let is_running = service.has_had(source, project)
+        && project.present.apps.contains_key(&label(&service.name));
+    let Some((host, name)) =
+        absent.filter(|_| !is_running && !service.has_copy_per_host(source, project))
+    else {
+        return Ok(());
+    };
+    let cause = format!("it was last used on {host}, whose agent does not respond or has left");
+    let fix = format!(
+        "bring that agent back; if it is lost, run `allot node rm {host}` and `allot volume import {name} FILE --to NODE`"
+    );
+    reject(
+        (&service.name, &source.to_string()),
+        (cause, fix),
+        project,
+        notes,
+    )
+}
+
 /// Checks a source that a service has not had before.
 fn check_source(
     service: &ComposeService,
@@ -393,15 +421,6 @@ fn check_source(
             project,
             notes,
         );
-    }
-    if let Some((host, name)) =
-        (present.absent_holder(source).zip(source.volume_name())).filter(|_| !is_per_host)
-    {
-        let cause = format!("it was last used on {host}, whose agent does not respond or has left");
-        let fix = format!(
-            "bring that agent back; if it is lost, run `allot node rm {host}` and `allot volume import {name} FILE --to NODE`"
-        );
-        return reject(subject, (cause, fix), project, notes);
     }
     let is_unneeded = source.volume_name().is_some() && present.needed(source).is_none();
     if is_unneeded

@@ -37,7 +37,7 @@ mod templates;
 #[cfg(test)]
 mod tests;
 mod variables;
-mod volumes;
+pub(crate) mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -14,7 +14,7 @@ use super::fields::ComposeWarnings;
 use super::mounts::{self, ComposeVolume, VolumeMount};
 use super::service::ComposeService;
 use super::{Project, label};
-use crate::core::data::{EXCLUSIVE, LocalSource, repository};
+use crate::core::data::{ANONYMOUS_PREFIX, EXCLUSIVE, LocalSource, repository};
 use crate::core::options::{DATA, UPDATE_PREFIX};
 use crate::core::storage::{AppStorage, ImageLookup};
 
@@ -97,6 +97,27 @@ pub(super) fn attach(
     Ok(())
 }
 
+/// Whether a container's volumes or Docker parameters mount something at such a path.
+pub fn has_mount(
+    volumes: &[Value],
+    parameters: &[Value],
+    is_wanted: impl Fn(&str) -> bool,
+) -> bool {
+    let mounts = (parameters.iter()).filter(|it| {
+        ["mount", "tmpfs", "volume"]
+            .iter()
+            .any(|key| it["key"] == *key)
+    });
+    let parts = mounts.flat_map(|it| {
+        it["value"]
+            .as_str()
+            .unwrap_or_default()
+            .split([':', ',', '='])
+    });
+    let paths = volumes.iter().filter_map(|it| it["containerPath"].as_str());
+    paths.chain(parts).any(is_wanted)
+}
+
 /// Makes the image's `VOLUME`s anonymous ones, unless something else is mounted there. An image that
 /// cannot be read now is taken to have those that its app has.
 fn add_those_of_image(
@@ -113,22 +134,9 @@ fn add_those_of_image(
         _ => kept.clone(),
     };
     for target in declared {
-        let has_target = |it: &Value| {
-            let mut parts = it["value"]
-                .as_str()
-                .unwrap_or_default()
-                .split([':', ',', '=']);
-            ["mount", "tmpfs", "volume"]
-                .iter()
-                .any(|key| it["key"] == *key)
-                && parts.any(|it| it.trim_end_matches('/') == target)
-        };
+        let is_target = |it: &str| it.trim_end_matches('/') == target;
         if service.volume_mounts.iter().all(|it| it.target != target)
-            && service
-                .volumes
-                .iter()
-                .all(|it| it["containerPath"] != target)
-            && !service.parameters.iter().any(has_target)
+            && !has_mount(&service.volumes, &service.parameters, is_target)
         {
             // An edit of another service may make it a file for Swarm, which must not detach this one's data.
             if service.starts_empty(project) && !kept.contains(&target) {
@@ -151,7 +159,7 @@ fn add_those_of_image(
 }
 
 fn anonymous_name(target: &str) -> String {
-    format!("anonymous-{}", label(target))
+    format!("{ANONYMOUS_PREFIX}{}", label(target))
 }
 
 fn attach_named(
@@ -298,7 +306,7 @@ fn keep_anonymous(
         let (name, path) = (&service.name, &mount.target);
         return Err(ComposeError::InvalidValue {
             key: format!(
-                "services.{name} would start without the files that it now has in a new volume, whose path"
+                "services.{name} gets a new volume, which hides any files that its container now has there; the volume's path"
             ),
             value: Box::new(path.as_str().into()),
             expected: format!(

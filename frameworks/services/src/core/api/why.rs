@@ -528,7 +528,7 @@ impl ServicesCore {
             let (cause, advice) = match reason.kind.as_str() {
                 "no-agent" if has_data => (
                     "the agent with its persistent volumes is unavailable or excluded by its constraints",
-                    "bring that agent back or relax the constraints; `allot volume move` moves the data, and `allot volume rm` abandons it",
+                    "bring that agent back or relax the constraints; `allot volume move` moves the data, `allot volume import --to` restores it, and `allot volume rm` abandons it",
                 ),
                 "occupied" | "too-large" if has_data => (
                     "the agent with its persistent volumes has no room for it",

@@ -122,6 +122,9 @@ impl Storage {
     }
 }
 
+/// Starts the name of a persistent volume that stands for an anonymous one of Compose.
+pub(crate) const ANONYMOUS_PREFIX: &str = "anonymous-";
+
 /// The name of an image without its registry and its tag.
 pub(crate) fn repository(image: &str) -> &str {
     let name = image.rsplit('/').next().unwrap_or_default();

@@ -163,7 +163,7 @@ impl ServicesCore {
         let (first, rest): (Vec<_>, Vec<_>) =
             (active.into_iter()).partition(|it| !is_deploying && !it.is_ready());
         let mut to_stop = spread::surplus(spec, first, surplus);
-        to_stop.extend(spread::surplus(spec, rest, surplus - to_stop.len()));
+        to_stop.extend(self.surplus_instances(spec, rest, surplus - to_stop.len()));
         for id in to_stop {
             self.stop_instance(now, &spec.id, &id);
         }

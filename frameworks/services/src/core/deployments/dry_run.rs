@@ -16,7 +16,7 @@ use crate::core::id::{AppId, AppVersion, InstanceId};
 use crate::core::instance::InstanceGoal;
 use crate::core::response::ServicesResponse;
 use crate::core::view::{definition, steps_view};
-use crate::core::{DryRunDetail, ServicesCore, spread};
+use crate::core::{DryRunDetail, ServicesCore};
 
 /// Version fields, which are not reported as differences.
 const VERSION_FIELDS: [&str; 2] = ["version", "versionInfo"];
@@ -126,7 +126,7 @@ impl ServicesCore {
         let surplus = active.len().saturating_sub(wanted);
         let stopping = stopping.into_iter().map(|instance| instance.id.clone());
         stopping
-            .chain(spread::surplus(to, active, surplus))
+            .chain(self.surplus_instances(to, active, surplus))
             .collect()
     }
 }

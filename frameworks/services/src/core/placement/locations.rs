@@ -5,6 +5,7 @@
 //! scaled up. An instance that needs a new location joins the apps of its group with which it shares
 //! data, as in Compose, where all services have one host.
 
+mod copies;
 mod dropped;
 mod named;
 mod recording;

@@ -344,7 +344,7 @@ impl ServicesCore {
                     "waiting for agent {}, which has its persistent volumes",
                     volume_location.agent
                 ),
-                "bring that agent back or free resources on it; `allot volume move` moves the data, and `allot volume rm` abandons it",
+                "bring that agent back or free resources on it; `allot volume move` moves the data, `allot volume import --to` restores it, and `allot volume rm` abandons it",
             )
         });
         Some(waiting(since, brief))

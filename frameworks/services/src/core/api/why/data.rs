@@ -162,6 +162,20 @@ impl ServicesCore {
         })
     }
 
+    pub(in crate::core) fn spare_copies_warning(&self, app: &AppDefinition) -> Option<Warning> {
+        let hosts = self.hosts_of_copies(app);
+        (1..hosts.len()).contains(&(app.instances as usize)).then(|| Warning {
+            path: app.id.to_string(),
+            message: format!(
+                "has {} separate copies of its data, on {}, but only {} instance(s); what the others \
+                 have written stays unused, and `allot volume list` shows which copy is in use",
+                hosts.len(),
+                list(&hosts),
+                app.instances
+            ),
+        })
+    }
+
     pub(in crate::core) fn twin_warning(&self, app: &AppDefinition) -> Option<Warning> {
         let twin = self.running_twin(app)?;
         Some(Warning {

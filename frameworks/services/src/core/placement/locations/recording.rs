@@ -58,7 +58,10 @@ impl ServicesCore {
         let (is_occupied, new) = assign(known, started(true), is_by_agent);
         // After scaling down, the locations of the remaining instances are those in use.
         let mut ordered = Vec::from_iter(is_occupied.into_iter().zip(known.drain(..)));
-        ordered.sort_by_key(|(is_occupied, _)| !is_occupied);
+        // While an instance restarts, its location keeps its place, so that the oldest stays first.
+        if ordered.iter().filter(|it| it.0).count() >= app.instances as usize {
+            ordered.sort_by_key(|(is_occupied, _)| !is_occupied);
+        }
         known.extend(ordered.into_iter().map(|(_, it)| it));
         let mut keys = BTreeSet::from_iter(known.iter().map(|it| it.key(is_by_agent).to_owned()));
         let others = started(false).into_iter().filter(|it| !it.is_shared);
