@@ -426,6 +426,11 @@ impl RunSession<'_> {
             None => KILL_GRACE,
             Some(_) => Duration::ZERO,
         };
+        if (self.signalled, code) == (None, INTERRUPTED) && self.pending.is_some() {
+            output::note(
+                "the command gets SIGTERM instead of SIGINT; to save its work, it must handle that signal",
+            );
+        }
         self.signalled = Some(code);
         self.n_signals += 1;
         self.once.kill(grace);

@@ -397,8 +397,17 @@ fn repository(omitted: &BTreeMap<PathBuf, OmissionCause>) -> Option<&'static str
 }
 
 /// Names the omitted paths. Several with one cause share the name of their directory at the top, or
-/// else of their extension.
+/// else of their extension. If that gives too many names, the extension comes first.
 fn group_omitted(omitted: &BTreeMap<PathBuf, OmissionCause>) -> Vec<(OmissionCause, String)> {
+    let by_directory = group_by(omitted, false);
+    let by_extension = (by_directory.len() > OMITTED_MAX).then(|| group_by(omitted, true));
+    (by_extension.filter(|it| it.len() < by_directory.len())).unwrap_or(by_directory)
+}
+
+fn group_by(
+    omitted: &BTreeMap<PathBuf, OmissionCause>,
+    prefers_extension: bool,
+) -> Vec<(OmissionCause, String)> {
     const NAMED_MAX: usize = 3;
     let mut groups = BTreeMap::<_, Vec<&Path>>::new();
     for (path, cause) in omitted
@@ -406,8 +415,10 @@ fn group_omitted(omitted: &BTreeMap<PathBuf, OmissionCause>) -> Vec<(OmissionCau
         .filter(|(_, it)| **it != OmissionCause::Internal)
     {
         let group = match (path.iter().count(), path.extension()) {
+            (depth, Some(extension)) if depth == 1 || prefers_extension => {
+                format!("like *.{}", extension.display())
+            }
             (2.., _) => format!("in {}/", path.iter().next().unwrap_or_default().display()),
-            (_, Some(extension)) => format!("like *.{}", extension.display()),
             _ => path.display().to_string(),
         };
         groups.entry((*cause, group)).or_default().push(path);

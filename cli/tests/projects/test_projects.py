@@ -207,6 +207,23 @@ class Commands(Cluster):
             ! TMPDIR=$HOME allot map 'seq 400000 > {}' ::: big; seq 400000 | cmp ~/allot-results-*/big""")
         self.assertIn(f"are saved in {self.home}/allot-results-", self.sh("unshare --mount sh -e small.sh")[1])
 
+    def test_serial_commands_and_locks_hear_that_they_have_separate_copies(self):
+        self.write("go.sh", "mkdir lock; touch made$1")
+        for command in ["map -j 1 sh go.sh ::: 1 2", "job run --wait --array 1-2%1 -- sh go.sh %a"]:
+            said = self.sh(f"allot {command}; rm -r lock made*")[1]
+            self.assertEqual((said.count("one at a time, none"), "lock has the files of several runs" in said), (1, True), said)
+
+    def test_directories_that_exist_keep_the_order_of_their_last_changes(self):
+        self.write("go.sh", "echo > runs/b/r; sleep 0.1; echo > runs/a/r")
+        self.assertEqual(self.sh("mkdir -p runs/a runs/b; allot run -- sh go.sh; ls -t runs")[0], "a\nb\n")
+
+    def test_the_submission_names_a_rare_omission_among_many_and_none_that_is_sent(self):
+        self.write(".gitignore", "*.log\n*.cfg\ndata/\n")
+        for name in [*(f"s{n}/v.log" for n in range(30)), "zz/local.cfg", "data/a.csv", "data/b.csv"]:
+            self.write(name, "")
+        said = self.sh("allot run -- sh -c 'wc data/*.csv'")[1]
+        self.assertEqual(("zz/local.cfg (ignored)" in said, "data" in said), (True, False), said)
+
     def test_a_map_may_list_the_ignored_directory_that_is_its_input(self):
         self.write(".gitignore", "data/\n")
         for name in ("data/a/1", "data/b/2"):

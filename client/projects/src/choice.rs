@@ -74,6 +74,10 @@ impl ProjectRequest {
             {
                 *selection = larger;
             }
+            if let Ok(start) = self.current.strip_prefix(&selection.root) {
+                let named = self.named.paths.iter().chain(&self.named.absolute);
+                selection.forget_complete_directories(&named.map(|it| start.join(it)).collect());
+            }
             let mentioned = Mentions::find(selection, &self.current, &self.named);
             selection.mentioned = mentioned.absolute;
             (selection.notes, selection.texts) = (mentioned.notes, mentioned.texts);

@@ -10,7 +10,7 @@ const NOTES_MAX: usize = 10;
 /// command's version is.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ResultNote {
-    #[error("{} stays, because it is not the version that the command got; the command's version is {}; if several commands write it, give each a file of its own", .0.display(), .1.display())]
+    #[error("{} stays, because it is not the version that the command got; the command's version is {}; unless you have changed it yourself, give each command a file of its own", .0.display(), .1.display())]
     Conflict(PathBuf, PathBuf),
     #[error("{} is this command's version; it did not get that of an earlier submission, which is now {}; files that only that one has changed stay, so the two runs may be mixed", .0.display(), .1.display())]
     Overtaken(PathBuf, PathBuf),

@@ -246,7 +246,7 @@ impl ProjectPlace {
             .unzip();
         if !listed.is_empty() {
             remarks.push(format!(
-                "the command listed {}, where files were left out; to send them, add {} to .allotignore",
+                "the command listed {}, where files were left out; to send them, add {} to .allotignore, and delete any result that lacks them",
                 enumerate(&listed, NAMED_MAX),
                 enumerate(&lines, NAMED_MAX)
             ));

@@ -161,6 +161,27 @@ impl Selection {
         Ok((selection, listing.rules))
     }
 
+    /// Forgets the ignored directories whose files are all named.
+    pub(crate) fn forget_complete_directories(&mut self, named: &BTreeSet<PathBuf>) {
+        let ignored = named.iter().flat_map(|it| it.ancestors().skip(1));
+        let ignored = ignored.filter(|it| self.omitted.get(*it) == Some(&OmissionCause::Ignored));
+        for directory in BTreeSet::from_iter(ignored) {
+            if self.has_all_of(directory) {
+                self.omitted.remove(directory);
+            }
+        }
+    }
+
+    fn has_all_of(&self, directory: &Path) -> bool {
+        let has = |entry: io::Result<std::fs::DirEntry>| {
+            let path = directory.join(entry.ok()?.file_name());
+            let kind = self.entries.get(path.as_os_str().as_bytes())?.stamp.kind();
+            Some(!kind.is_dir() || self.has_all_of(&path))
+        };
+        (self.root.join(directory).read_dir())
+            .is_ok_and(|mut all| all.all(|it| has(it) == Some(true)))
+    }
+
     /// Adds one entry of a listed directory, with everything below it.
     pub(crate) fn add_below(
         &mut self,

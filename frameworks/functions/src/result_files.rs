@@ -46,6 +46,8 @@ pub struct ResultFiles {
     pub(crate) written: Option<Vec<PathBuf>>,
     /// The directory outside the project for the replaced versions that get no note.
     pub outside_store: Option<PathBuf>,
+    /// How many commands have returned files.
+    pub n_writers: u64,
     /// The notes that many commands cause.
     remarks: BTreeSet<String>,
     /// The caller takes these, also after an error.
@@ -67,6 +69,7 @@ impl ResultFiles {
             followed_by_inputs: Arc::default(),
             written: None,
             outside_store: None,
+            n_writers: 0,
             remarks: BTreeSet::new(),
             notes: Vec::new(),
             spool: Spool::default(),
@@ -203,6 +206,7 @@ impl ResultFiles {
         }
         printed.push(rest.encode_to_vec().into());
         let mut report = delivery.finish();
+        self.n_writers += u64::from(report.n_files > 0);
         self.written
             .iter_mut()
             .for_each(|it| it.append(&mut report.paths));

@@ -76,6 +76,8 @@ pub struct ResultDelivery<'a> {
     journals: BTreeMap<Vec<u8>, bool>,
     /// The new directories, which get the times that they had for the command after their entries.
     directory_times: Vec<(Vec<u8>, i64)>,
+    /// For each directory with new files, the time of the newest, unless it was changed later.
+    parent_times: BTreeMap<Vec<u8>, i64>,
     /// The time of the newest file.
     written_ns: i64,
     has_noted_link: bool,
@@ -121,6 +123,7 @@ impl ResultDirectory {
             changed: BTreeSet::new(),
             journals: BTreeMap::new(),
             directory_times: Vec::new(),
+            parent_times: BTreeMap::new(),
             written_ns: 0,
             has_noted_link: false,
             report: ResultReport::default(),
@@ -202,7 +205,10 @@ impl ResultDelivery<'_> {
             self.report
                 .note(ResultNote::Edited(as_path(&path).to_owned()));
         }
-        for (path, modified_ns) in &self.directory_times {
+        // A new directory has a time of its own.
+        let mut times = std::mem::take(&mut self.parent_times);
+        times.extend(self.directory_times.drain(..));
+        for (path, modified_ns) in &times {
             let _of_another_user = self
                 .open_existing(path)
                 .and_then(|it| attributes::set_time(&it, *modified_ns));
@@ -261,6 +267,19 @@ impl ResultDelivery<'_> {
         let (parent, name) = files::split(&header.path);
         let (directory, directory_path) =
             self.enter((parent, n_expected_directories(header)), guarded, 0o777)?;
+        if !directory_path.is_empty() && header.modified_ns > 0 && !self.directory.shares_results {
+            // Its time must differ from before, because Git and Python cache listings by it.
+            let earliest = match self.parent_times.get(&directory_path) {
+                Some(known) => *known,
+                None if self.changed.contains(&directory_path) => 0,
+                None => FileStamp::of(&directory)?.modified_ns + 1,
+            };
+            let time = (header
+                .modified_ns
+                .max(self.origin.submitted_ns.cast_signed()))
+            .max(earliest);
+            self.parent_times.insert(directory_path.clone(), time);
+        }
         let draft = self.draft.clone();
         let remove_draft = || rustix::fs::unlinkat(&directory, &*draft, AtFlags::empty());
         let has_journal = self.has_stale_journal(&directory, &header.path);
@@ -343,11 +362,11 @@ impl ResultDelivery<'_> {
             if is_new {
                 attributes::set_mode(&directory, header, None)?;
             }
-            // Programs take the first free number, which is the same in each copy.
+            // Programs take the first free number, which is the same in each copy, or a directory as a lock.
             let mut words = files::split(&path)
                 .1
                 .split(|it| !it.is_ascii_alphanumeric());
-            if words.any(|it| it.last().is_some_and(u8::is_ascii_digit))
+            if words.any(|it| it.last().is_some_and(u8::is_ascii_digit) || it.starts_with(b"lock"))
                 && !files::names(&path).any(|it| it.starts_with(b"."))
                 && result_mark::is_of_another(&directory, self.origin)
             {

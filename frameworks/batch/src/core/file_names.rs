@@ -138,7 +138,13 @@ pub(crate) fn first_jobs(cluster: &ClusterSubmission) -> impl Iterator<Item = Jo
 
 /// The warning for a job whose files are copied before the jobs that it waits for have written them.
 fn dependency_note(job: &mut JobSpec) -> Option<String> {
-    job_options::of(job).dependencies.as_ref()?;
+    if job_options::of(job).dependencies.is_none() {
+        return (job_options::throttle(job) == Some(1) && project::is_in(job)).then(|| {
+            "although the jobs run one at a time, none gets the results of those before it; if it \
+             needs them, run them in a loop in one job"
+                .to_owned()
+        });
+    }
     let is_copied = job.delivery.is_some()
         || project::is_in(job)
         || (job.spool.is_some() && spool::inputs(job).next().is_some());

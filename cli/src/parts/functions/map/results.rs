@@ -72,6 +72,7 @@ pub(super) struct MapResults {
     replays: bool,
     returns_files: bool,
     has_project: bool,
+    is_serial: bool,
     /// Whether a command has ended without its files, for example for its memory.
     has_lost_files: bool,
     /// Whether a command has run again, which discards the files of its earlier run.
@@ -132,6 +133,7 @@ impl MapResults {
             replays: args.replay,
             returns_files: !args.is_function() && !args.shared,
             has_project: project.is_some(),
+            is_serial: args.jobs() == Some(1),
             has_lost_files: false,
             has_repeated: AtomicBool::new(false),
             checks_start: inputs
@@ -373,6 +375,11 @@ impl MapResults {
         if self.returns_files && *self.has_repeated.get_mut() {
             output::note(
                 "a command ran more than once, and only its last run returns files and output",
+            );
+        }
+        if self.is_serial && self.files.n_writers > 1 {
+            output::note(
+                "although the commands ran one at a time, none got the files of those before it; if it needs them, use a loop in `allot run`",
             );
         }
         match end {
