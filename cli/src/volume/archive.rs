@@ -8,6 +8,7 @@ use allotment_framework_sdk::runtime::volumes::VolumeClaim;
 use allotment_proto::allot::VolumeRef;
 use allotment_security::{accounts, teams};
 use allotment_types::{Fixed, ResourceName, Resources};
+use anyhow::Context as _;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -177,7 +178,17 @@ pub(super) async fn restore_destroyed(
             (target.files()?.clone(), &target.agent_id)
         }
         (None, Some((name, _))) if kept.kind == ListedVolumeKind::Named => {
-            (VolumeRef::of_named(name.to_owned()), &kept.agent_id)
+            // Its apps may have started on another node since.
+            let mut used = (all.volumes.iter())
+                .filter(|it| it.id == name && it.data.is_some() && !it.claims.is_empty());
+            let used = used
+                .clone()
+                .find(|it| it.agent_id == kept.agent_id)
+                .or_else(|| used.next());
+            (
+                VolumeRef::of_named(name.to_owned()),
+                &used.unwrap_or(kept).agent_id,
+            )
         }
         (None, _) => {
             return Err(usage(
@@ -188,7 +199,11 @@ pub(super) async fn restore_destroyed(
     let (source, target) = (all.node(&kept.agent_id).await?, all.node(agent).await?);
     target
         .import(&data, replace, source.export(kept.files()?).await?)
-        .await?;
+        .await
+        .with_context(|| format!("cannot restore {} on {}", data.id(), target.agent.hostname))?;
+    if data.id().contains('/') {
+        note_other_copies(ctx, &all, data.id(), &target).await?;
+    }
     note_replaced(replace);
     report(ctx, "restored", &[data.id()], &target.agent.hostname)
 }
@@ -207,7 +222,12 @@ async fn recreate(
         .into_iter()
         .filter(|it| it.state == ListedVolumeState::Missing);
     let volume = match Vec::from_iter(missing)[..] {
-        [only] if only.id == selector.volume => only,
+        [only]
+            if only.id == selector.volume
+                || only.id.rsplit('/').next() == Some(&selector.volume) =>
+        {
+            only
+        }
         _ => all.select(selector)?,
     };
     let is_lost =
@@ -234,7 +254,11 @@ async fn recreate(
         if existing.is_none() {
             let _best_effort = node.destroy(ctx, &data).await;
         }
-        return Err(error);
+        return Err(error.context(format!(
+            "cannot import {} on {}",
+            data.id(),
+            node.agent.hostname
+        )));
     }
     if volume.agent_id != node.agent.id {
         volume.reassign(Some(&node.agent), false).await?;

@@ -250,14 +250,17 @@ async fn to_directory(
             ));
         }
     }
-    let mut orphans = std::collections::BTreeSet::new();
-    for twin in pending
+    let mut n_copies = std::collections::BTreeMap::<_, usize>::new();
+    for volume in &all.volumes {
+        *n_copies.entry(&volume.id).or_default() += 1;
+    }
+    for copy in pending
         .iter()
-        .filter(|it| it.is_orphan && !orphans.insert(&it.id))
+        .filter(|it| it.is_orphan && n_copies[&it.id] > 1)
     {
         output::note(&format!(
-            "several nodes have a copy of {} that no app uses, and one may be stale, although all archives get the present time",
-            twin.id
+            "the copy of {} on {} may be stale, although its archive gets the present time; no app uses it, and another node has had one too",
+            copy.id, copy.node
         ));
     }
     if pending.is_empty() {

@@ -392,6 +392,30 @@ class Cluster(unittest.TestCase):
         self.assertNotIn("VOLUME at /data", allot("app", "update", "/covered/db", "--dry-run", "--image", image.name("volume")))
         allot("app", "rm", "/covered/db", "--wait")
 
+    def test_a_destroyed_volume_is_restored_where_its_app_now_runs(self):
+        allot("app", "import", project("oops"), "--wait")
+        allot("task", "exec", "/oops/db", "--", "sh", "-c", "echo first > /data/mark")
+        allot("app", "scale", "/oops/db", 0, "--wait")
+        with agent("other", host.ROOT / "other"):
+            host.wait_until("its offers", lambda: attempt("volume", "move", "oops_data", "--to", "other")[0] == 0)
+            kept = next(it["id"] for it in volumes("--destroyed") if "oops_data" in it["id"])
+            self.assertIn("on other", attempt("volume", "restore", kept)[1])
+            self.assertIn("(node other)", allot("volume", "restore", kept, "--replace"))
+            allot("app", "scale", "/oops/db", 1, "--wait")
+            wait_for_text("/oops/db", "/data/mark", "first\n")
+            allot("app", "rm", "/oops/db", "--wait")
+        allot("node", "rm", "other")
+
+    def test_a_read_only_directory_that_was_empty_gets_its_later_files(self):
+        service = {"image": image.name("plain"), "command": ["sleep", "600"], "stop_grace_period": "0s", "volumes": ["./in:/in:ro", "./out:/out"]}
+        allot("app", "import", save("late.yml", {"name": "late", "services": {"a": service}}), "--wait")
+        for name in ("in", "out"):
+            (host.ROOT / name).mkdir()
+            (host.ROOT / name / "new").write_text("new")
+        code, said = attempt("app", "import", "late.yml", "--dry-run")
+        self.assertEqual((code, "so it is sent as" in said, "has on this machine are not sent" in said), (0, True, True), said)
+        allot("app", "rm", "/late/a", "--wait")
+
     def test_a_renamed_service_hears_that_its_anonymous_volume_stays_behind(self):
         service = {"image": image.name("plain"), "command": ["sleep", "600"], "stop_grace_period": "0s", "volumes": ["/data"]}
         allot("app", "import", save("anon.yml", {"name": "anon", "services": {"a": service}}), "--wait")

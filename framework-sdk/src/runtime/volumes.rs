@@ -96,7 +96,7 @@ pub enum VolumeError {
     InUse(String),
     /// This owner could not run on the new agent.
     #[error(
-        "{0} cannot run on that node; choose an active node that satisfies its constraints, and move its named volumes and host paths first"
+        "{0} cannot run on that node; choose an active node that satisfies its constraints, and move or import its named volumes and host paths first"
     )]
     Unsuitable(String),
 }

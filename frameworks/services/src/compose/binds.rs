@@ -117,6 +117,11 @@ pub(super) fn attach(
     notes: &ComposeWarnings,
 ) -> Result<(), ComposeError> {
     let (present, mut replaced) = (project.present, BTreeSet::new());
+    let writable = services
+        .iter()
+        .flat_map(|it| &it.binds)
+        .filter(|it| !it.is_read_only);
+    let written = BTreeSet::from_iter(writable.map(|it| it.path.clone()));
     for service in services {
         for bind in std::mem::take(&mut service.binds) {
             let name = format!("{}_dir.{}", project.name, word(&bind.path, project));
@@ -150,11 +155,17 @@ pub(super) fn attach(
             if !was_volume && !is_unusable && !was_sent {
                 continue;
             }
-            let contents = match if was_volume {
-                Ok(Contents::Nothing)
-            } else {
-                inspect(&bind)
-            } {
+            let found = inspect(&bind);
+            let unsent = match found {
+                Ok(Contents::Nothing) => "",
+                _ => {
+                    ", and the files that it has on this machine are not sent; `allot volume import` copies them"
+                }
+            };
+            let contents = match found {
+                // A volume that no service writes has only stood in for these files.
+                Ok(files @ Contents::Files(_)) if !written.contains(&bind.path) => files,
+                _ if was_volume => Contents::Nothing,
                 Ok(contents) => contents,
                 Err(cause) => {
                     notes.add(format!("{subject}, and it is not sent, because {cause}"));
@@ -172,12 +183,13 @@ pub(super) fn attach(
                 Contents::Nothing => {
                     notes.add(match was_volume {
                         true => format!(
-                            "services.{}.volumes: the data of {} stays in the named volume {name}",
+                            "services.{}.volumes: the data of {} stays in the named volume {name}{unsent}",
                             service.name,
                             bind.path.display()
                         ),
                         false => format!(
-                            "{subject}, and it has no data, so it becomes the named volume {name}"
+                            "{subject}, and it has no data on this machine, so it becomes the named volume {name}; \
+                             a project of another name gets another volume for that path, unless it mounts this one as `external`"
                         ),
                     });
                     let BindMount {

@@ -110,7 +110,7 @@ impl ServicesCore {
         Some((
             format!("only a part of its data was moved from {host}"),
             format!(
-                "move the rest with `allot volume move {} --to NODE`",
+                "move the rest with `allot volume move {} --to NODE`, or if that node is lost, restore it with `allot volume import --to`, the named volumes first",
                 app.id
             ),
         ))
