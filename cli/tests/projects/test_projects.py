@@ -224,6 +224,16 @@ class Commands(Cluster):
         said = self.sh("allot run -- sh -c 'wc data/*.csv'")[1]
         self.assertEqual(("zz/local.cfg (ignored)" in said, "data" in said), (True, False), said)
 
+    def test_a_maps_inputs_and_their_files_are_searched_for_paths_outside(self):
+        self.sh("mkdir ../calib data; echo data/ > .gitignore; touch go.sh data/s1; echo ../calib > p1.txt; echo ~/calib > p2.txt")
+        for words, note in [
+            ("/tmp/r{}.txt ::: 1", "its /tmp is not yours"), ("::: ../calib", "../calib is outside"), ("::: ~/calib", "calib, which its agent"),
+            ("::: p1.txt", "../calib is not sent"), ("p{}.txt ::: 2", "calib, which its agent"), ("data/s{} ::: 1", None),
+        ]:
+            said = self.sh(f"allot map sh go.sh {words}")[1]
+            self.assertIn(note, said) if note else self.assertNotIn("note:", said.replace("note: waiting", ""))
+        self.assertIn("the link in leads to data/s1", self.sh("ln -s data/s1 in; allot run -- sh go.sh")[1])
+
     def test_a_map_may_list_the_ignored_directory_that_is_its_input(self):
         self.write(".gitignore", "data/\n")
         for name in ("data/a/1", "data/b/2"):
@@ -832,6 +842,20 @@ class Executor(Cluster):
         self.sh("git init -q ..")
         _, said = self.python("Executor(1, cpus=0.1, mem=128).submit(int).result()")
         self.assertIn("without the rest of the repository", said)
+
+    def test_a_path_outside_is_found_in_settings_and_in_a_pattern_and_when_the_call_creates_it(self):
+        self.sh("for it in a b c d e; do mkdir -p ../$it/in; done")
+        _, said = self.python("""
+            import argparse, functools
+            def outside(name):
+                return f"{Path.home()}/{name}/in"
+            with Executor(1, cpus=0.1, mem=128) as pool:
+                for value in ({"k": outside("a")}, argparse.Namespace(k=outside("b")), outside("c") + "/*.txt"):
+                    pool.submit(repr, value).result()
+                pool.submit(functools.partial(repr, outside("d"))).result()
+                pool.submit(os.makedirs, outside("e")).result()
+            """)
+        self.assertEqual(re.findall(r"a call (\w+) \S+/(\w)/in", said), [*zip(["gets"] * 4, "abcd", strict=True), ("has", "e")], said)
 
     def test_a_protected_file_that_comes_later_is_named(self):
         _, said = self.python("""

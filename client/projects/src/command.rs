@@ -47,6 +47,8 @@ pub struct NamedPaths {
     pub outside: Option<PathBuf>,
     /// The files of that directory that it names by absolute paths. Those alone send no project.
     pub(crate) absolute: BTreeSet<PathBuf>,
+    /// The first commands of a map. Their inputs travel with them, and are only searched for paths.
+    pub(crate) samples: Vec<Self>,
     /// Its words, with a space between them.
     pub(crate) line: Vec<u8>,
 }
@@ -75,6 +77,7 @@ impl NamedPaths {
         });
         Self {
             absolute: absolute.collect(),
+            samples: Vec::new(),
             paths,
             has_program,
             outside: outside.map(Path::to_owned),

@@ -81,7 +81,7 @@ pub mod internal {
     pub use crate::result_mark::{mark_directories, mark_result, result_origin};
     pub use crate::results::{ResultDelivery, ResultDirectory};
     pub use crate::resume::{INTERRUPTED_FILE, RESUMED_FILE, resume};
-    pub use crate::scripts::{CommandTexts, MENTIONED_MAX, is_in_tmp, mention_notes};
+    pub use crate::scripts::{CommandTexts, MENTIONED_MAX, add_sample, is_in_tmp, mention_notes};
     pub use crate::size::lacks_results;
     pub use crate::tracked::{
         FileVersion, TIME_SHIFT_NS, TrackedTree, WHOLE, contents_of, open_result,

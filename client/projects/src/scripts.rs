@@ -102,7 +102,12 @@ pub(crate) fn is_in_path(byte: &u8) -> bool {
 /// The command's line, the small files that it names, and those that they name, without comments.
 fn texts(selection: &Selection, start: &[u8], named: &NamedPaths) -> Vec<Vec<u8>> {
     let mut texts = vec![named.line.clone()];
-    let first = named.paths.iter().map(|it| it.as_os_str().as_bytes());
+    let inputs = named.samples.iter().flat_map(|it| &it.paths);
+    let first = named
+        .paths
+        .iter()
+        .chain(inputs)
+        .map(|it| it.as_os_str().as_bytes());
     let mut pending =
         VecDeque::from_iter(first.chain(BUILD_FILES).map(|it| files::join(start, it)));
     let (mut known, mut room) = (BTreeSet::new(), TOTAL_LEN_MAX);
@@ -198,6 +203,8 @@ impl Mentions {
             return Self::default();
         };
         let texts = texts(selection, start.as_os_str().as_bytes(), named);
+        let samples = named.samples.iter().map(|it| &it.line);
+        let with_samples = Vec::from_iter(texts.iter().chain(samples).cloned());
         Self {
             collation: collation_for(&texts),
             notes: Vec::from_iter(
@@ -206,7 +213,7 @@ impl Mentions {
                     .chain(git_note(&texts, selection)),
             ),
             relative: relative(&texts, &selection.root, current),
-            absolute: absolute(&texts, &selection.root),
+            absolute: absolute(&with_samples, &selection.root),
             access_program: ACCESS_PROGRAMS.into_iter().find(|name| {
                 let mut words = texts
                     .iter()
@@ -304,6 +311,11 @@ fn absolute(texts: &[Vec<u8>], root: &Path) -> Vec<String> {
         is_outside(&found).then(|| found.into_os_string().into_string().ok())?
     });
     Vec::from_iter(BTreeSet::from_iter(found).into_iter().take(MENTIONED_MAX))
+}
+
+/// Lets the search cover one of a map's commands, which has these words.
+pub fn add_sample(named: &mut NamedPaths, directory: &Path, words: &[Vec<u8>]) {
+    named.samples.push(NamedPaths::find(directory, words));
 }
 
 /// What the user must be told about the files that the command of a selection mentions.

@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::command::any_value_of_variables;
+use crate::files::as_path;
 use crate::omission::{self, OmissionCause};
 use crate::scripts::{commands, is_in_path};
 use crate::selection::Selection;
@@ -96,13 +97,33 @@ fn unsent_match(pattern: &str, selection: &Selection, start: &Path) -> Option<Pa
     })
 }
 
+fn dangling_link(selection: &Selection) -> Option<String> {
+    let links = selection
+        .entries
+        .iter()
+        .filter(|(_, it)| !it.target.is_empty());
+    links.take(MATCHES_MAX).find_map(|(link, _)| {
+        let target = selection.root.join(as_path(link)).canonicalize().ok()?;
+        let target = (target.strip_prefix(&selection.root).ok()).filter(|it| is_unsent(selection, it))?;
+        Some(format!(
+            "the link {0} leads to {1}, which is left out; if the command reads it, add `!/{1}` to .allotignore",
+            as_path(link).display(),
+            target.display()
+        ))
+    })
+}
+
 /// The note on the first such file. The command starts in the project's directory `start`.
 pub(crate) fn note(texts: &[Vec<u8>], selection: &Selection, start: &Path) -> Option<String> {
     if !may_lack_files(selection, start) {
         return None;
     }
     let current = selection.root.join(start).join("").display().to_string();
-    let lines = texts.iter().flat_map(|it| it.split(|it| *it == b'\n'));
+    // The words of a map's line that have a replacement string are sent with each input.
+    let (line, scripts) = texts.split_first()?;
+    let is_fixed = |word: &&[u8]| !word.contains(&b'{') || word.contains(&b'$');
+    let line = Vec::from_iter(line.split(|it| *it == b' ').filter(is_fixed)).join(&b' ');
+    let lines = (scripts.iter().chain([&line])).flat_map(|it| it.split(|it| *it == b'\n'));
     let all = BTreeSet::from_iter(lines.flat_map(|it| patterns(it, &current)));
     let (patterns, names): (Vec<_>, Vec<_>) = all.iter().partition(|it| it.contains('*'));
     let mut patterns = patterns.into_iter().filter(|it| {
@@ -122,7 +143,7 @@ pub(crate) fn note(texts: &[Vec<u8>], selection: &Selection, start: &Path) -> Op
             line.display()
         ))
     });
-    matched.or_else(|| {
+    matched.or_else(|| dangling_link(selection)).or_else(|| {
         let paths = names.into_iter().map(|it| start.join(it));
         let mut paths = paths.filter(|it| is_unsent(selection, it)).take(MATCHES_MAX);
         let path = paths.find(|it| selection.root.join(it).is_file())?;

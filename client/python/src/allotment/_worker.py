@@ -124,7 +124,7 @@ class Worker:
             namespace.update(self._own_globals)
             before = namespace.copy()
             if self._settings["copy"]:
-                self._outside.search((*args, *kwargs.values(), *before.values()))
+                self._outside.search((function, *args, *kwargs.values(), *before.values()))
             try:
                 result = function(*args, **kwargs)
             finally:

@@ -142,7 +142,7 @@ impl Uploads {
         }
         let Some(path) = enclosed(written) else {
             self.omissions.extend(
-                (written.is_file() && !self.is_in_project(written))
+                (written.file_name().is_some() && written.exists() && !self.is_in_project(written))
                     .then(|| NotSent::Outside(written.to_owned())),
             );
             return None;

@@ -17,7 +17,7 @@ use allotment_functions::map::sources::{Grouping, InputSink, Source, Sources, Va
 use allotment_functions::map::template::{Template, TemplateOptions};
 use allotment_functions::map::upload::{NotSent, Uploads, file_len};
 use allotment_functions::map::{CHUNK_LEN, CHUNK_MAX, MapInput};
-use allotment_projects::internal::{AccessNote, is_shared_directory};
+use allotment_projects::internal::{AccessNote, add_sample, is_shared_directory};
 use anyhow::{Context as _, anyhow, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -33,6 +33,8 @@ use crate::queue::project::{self, SentProject};
 
 /// Linux allows 128 KiB for one argument, and the shell gets the whole line as one.
 const LINE_LEN_MAX: f64 = 100_000.0;
+/// This many commands are searched for paths outside the project.
+const SAMPLES_MAX: u64 = 32;
 /// A job log has the hash of a longer event.
 const LOGGED_EVENT_LEN_MAX: usize = 200;
 
@@ -306,6 +308,22 @@ impl MapInputs {
         };
         // The archive has the named files in any case, and says which ones it lacks.
         (request.has_own_files, request.named.outside) = (true, None);
+        if let Some(command) = self
+            .command
+            .as_ref()
+            .filter(|_| self.sources.are_repeatable())
+        {
+            // The error ends the reading early, and the map itself reports any other.
+            let _ended = self.read(&mut NumberedInputs(0, |number, values| {
+                add_sample(
+                    &mut request.named,
+                    &request.current,
+                    &command.expand(number, &values),
+                );
+                ensure!(number < SAMPLES_MAX);
+                Ok(())
+            }));
+        }
         let (current, is_unnamed) = (request.current.clone(), request.named.paths.is_empty());
         let has_note = project::note_if_unnamed(&request, &self.words);
         let sent = project::send(ctx, Some(request)).await?;
