@@ -267,6 +267,10 @@ impl VolumeInventory {
                 "the frameworks at {} and {} both claim the volume {}; remove the wrong one",
                 one.claims[0].0, one.claims[1].0, one.id
             ))),
+            [a, b, ..] if found.iter().all(|it| it.id == a.id) => Err(CliError::Usage(format!(
+                "{} has copies on {} and {}; add --node",
+                a.id, a.node, b.node
+            ))),
             [a, b, ..] => Err(CliError::Usage(format!(
                 "{requested:?} matches {} volumes, such as {} on {} and {} on {}; use the id, or add --node",
                 found.len(),
@@ -365,7 +369,13 @@ pub(crate) async fn warn_of_data(ctx: &CliContext, agent: &AgentView) {
     if n_volumes == 0 {
         return;
     }
-    names.dedup();
+    let owners = BTreeSet::from_iter(
+        names
+            .iter()
+            .flat_map(|it| it.split(", "))
+            .map(str::to_owned),
+    );
+    names = owners.into_iter().collect();
     names.truncate(NAMED_MAX);
     let fix = match agent.state == "registered" {
         true => "Before you decommission the node, run `allot volume move VOLUME --to NODE`",

@@ -12,7 +12,7 @@ use anyhow::Context as _;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::relocate::notify_apps;
+use super::relocate::{notify_apps, notify_former_apps};
 use super::{VolumeSelector, label, report};
 use crate::context::CliContext;
 use crate::exit::CliError;
@@ -66,7 +66,8 @@ pub(super) async fn import(
     let Some(to) = to else {
         let volume = all.select(selector)?;
         let (data, node) = (volume.files()?, all.node(&volume.agent_id).await?);
-        node.import(data, replace, chunks).await?;
+        let imported = node.import(data, replace, chunks).await;
+        imported.with_context(|| format!("cannot import {} on {}", volume.id, volume.node))?;
         note_source(&volume.id);
         note_replaced(replace);
         return report(ctx, "imported", &[&volume.id], &volume.node);
@@ -97,6 +98,7 @@ async fn note_other_copies(
     id: &str,
     to: &AgentVolumeClient,
 ) -> anyhow::Result<()> {
+    notify_former_apps(ctx, id, &to.agent.id, Some(&to.agent)).await;
     let copies = Vec::from_iter(all.volumes.iter().filter(|it| it.id == id));
     if copies
         .iter()
@@ -163,7 +165,7 @@ pub(super) async fn restore_destroyed(
     );
     let kept = all.find_destroyed(selector).ok_or_else(|| {
         CliError::NotFound(format!(
-            "no agent keeps a destroyed volume {id:?}; see `allot volume list --destroyed`"
+            "no agent keeps a destroyed volume {id:?}; use a whole id from `allot volume list --destroyed`, with its `@`"
         ))
     })?;
     let (data, agent) = match (into, id.rsplit_once('@')) {

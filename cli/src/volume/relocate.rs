@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use allotment_framework_sdk::runtime::volumes::VolumeClaim;
 use allotment_proto::allot::{VolumeRef, VolumeSeal};
+use allotment_proto::internal::allot::AgentView;
 use anyhow::{Context as _, bail};
 
 use super::{VolumeSelector, report};
@@ -165,12 +166,26 @@ fn has_namesake(all: &VolumeInventory, volume: &ListedVolume) -> bool {
     (all.volumes.iter()).any(|it| (it.kind, &it.agent_id, name_of(it)) == key && it.id != volume.id)
 }
 
-/// Tells deleted apps that a named volume is gone, so that it is not missed if its node leaves.
-async fn release_apps(ctx: &CliContext, volume: &ListedVolume) -> anyhow::Result<()> {
-    let (mut claimed, mut claim) = (volume.clone(), VolumeClaim::default());
-    claim.instance = format!("named:{}@{}", name_of(volume), volume.agent_id);
-    claimed.claims = vec![(ctx.services_url().await?.to_string(), claim)];
-    claimed.reassign(None, false).await
+/// Tells the apps that have had the named volume `id`, but do not claim it, that an agent has it again
+/// (`to`) or no longer. They can do without that, so a failure is ignored.
+pub(super) async fn notify_former_apps(
+    ctx: &CliContext,
+    id: &str,
+    agent: &str,
+    to: Option<&AgentView>,
+) {
+    let (mut volume, mut claim) = (ListedVolume::default(), VolumeClaim::default());
+    claim.instance = format!(
+        "named:{}@{agent}",
+        id.rsplit('/').next().unwrap_or_default()
+    );
+    volume.claims.extend(
+        ctx.services_url()
+            .await
+            .ok()
+            .map(|it| (it.to_string(), claim)),
+    );
+    let _may_not_run = volume.reassign(to, false).await;
 }
 
 /// Lets deleted apps follow a named volume when they return. Their framework knows it only by its name.
@@ -302,7 +317,7 @@ pub(super) async fn remove(
         && volume.claims.is_empty()
         && !has_namesake(&all, volume)
     {
-        let _may_not_run = release_apps(ctx, volume).await;
+        notify_former_apps(ctx, &volume.id, &volume.agent_id, None).await;
     }
     if !stored.is_empty() {
         output::note(super::KEPT_NOTE);

@@ -416,6 +416,33 @@ class Cluster(unittest.TestCase):
         self.assertEqual((code, "so it is sent as" in said, "has on this machine are not sent" in said), (0, True, True), said)
         allot("app", "rm", "/late/a", "--wait")
 
+    def test_an_app_follows_its_removed_volume_when_that_is_imported_and_otherwise_hears_of_it(self):
+        allot("app", "import", project("redo"), "--wait")
+        wait_for_text("/redo/db", "/data/starts", "x\n")
+        allot("volume", "export", "redo_data", "redo.tar")
+        with agent("spare", host.ROOT / "spare"):
+            for node in ("spare", "two"):
+                allot("app", "scale", "/redo/db", 0, "--wait")
+                allot("volume", "rm", "/redo/db", "--force")
+                self.assertIn("the removed volume redo_data", allot("app", "scale", "/redo/db", 1, "--dry-run"))
+                allot("volume", "import", "0/redo_data", "redo.tar", "--to", node)
+                self.assertNotIn("removed", allot("app", "scale", "/redo/db", 1, "--wait"))
+                wait_for_text("/redo/db", "/data/starts", "x\nx\n")
+        allot("node", "rm", "spare")
+        allot("app", "import", project("redo", name="redo_next"), "--wait")
+        allot("volume", "rm", "redo_data")
+        self.assertIn("the removed volume redo_data", allot("app", "rollback", "/redo/db", "--wait"))
+
+        wait_for_text("/redo/db", "/data/starts", "x\n")
+        allot("app", "scale", "/redo/db", 0, "--wait")
+        host.run("rm", "-r", str(host.ROOT / "two/named-volumes/0/redo_data"))
+        self.assertRegex(attempt("status")[1], "missing or partly moved: .*redo_data")
+        self.assertTrue(attempt("volume", "export", "/redo/db", "none.tar")[0])
+        allot("volume", "import", "redo_data", "redo.tar", "--to", "two")
+        allot("app", "scale", "/redo/db", 1, "--wait")
+        wait_for_text("/redo/db", "/data/starts", "x\nx\n")
+        allot("app", "rm", "/redo/db", "--wait")
+
     def test_a_renamed_service_hears_that_its_anonymous_volume_stays_behind(self):
         service = {"image": image.name("plain"), "command": ["sleep", "600"], "stop_grace_period": "0s", "volumes": ["/data"]}
         allot("app", "import", save("anon.yml", {"name": "anon", "services": {"a": service}}), "--wait")

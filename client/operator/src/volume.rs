@@ -186,10 +186,13 @@ pub fn join<E: std::fmt::Display>(
             let volume_name = name_of(&claim.id).filter(|_| claim.instance.starts_with("named:"));
             if let Some(volume_name) = volume_name {
                 names.insert((volume_name.to_owned(), claim.agent.clone()));
-                // An agent creates a named volume when a task needs it.
+                // An agent creates a named volume when a task needs it, unless its claim has a path.
                 let has_answered =
                     hostnames.contains_key(&claim.agent) && !unresponsive.contains(&claim.agent);
-                if has_answered && !volumes.contains_key(&(claim.id.clone(), claim.agent.clone())) {
+                if has_answered
+                    && claim.container_path.is_empty()
+                    && !volumes.contains_key(&(claim.id.clone(), claim.agent.clone()))
+                {
                     continue;
                 }
             }

@@ -49,7 +49,7 @@ pub struct VolumeClaim {
     pub owner: String,
     /// Volumes with the same instance are moved and abandoned together.
     pub instance: String,
-    /// The path that it was created with.
+    /// The path that it was created with. A named volume has its name here once a task has written to it.
     pub container_path: String,
     /// Its size.
     pub size_mib: f64,

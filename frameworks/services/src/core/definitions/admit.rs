@@ -94,6 +94,7 @@ impl ServicesCore {
             self.dropped_volume_warning(app),
             self.separation_warning(app),
             self.twin_warning(app),
+            self.removal_warning(app),
             self.spare_copies_warning(app),
             self.closed_warning(app),
             self.stale_warning(app),

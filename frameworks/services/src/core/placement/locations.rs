@@ -9,6 +9,7 @@ mod copies;
 mod dropped;
 mod named;
 mod recording;
+mod removed;
 mod unowned;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,7 +73,7 @@ pub(in crate::core) struct AppDataRecord {
     /// The role whose members may see its named volumes, also after its deletion.
     #[serde(skip_serializing_if = "Option::is_none")]
     role: Option<String>,
-    /// The named volumes that were removed after its deletion.
+    /// The named volumes that were removed since its tasks last had them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     removed: BTreeSet<String>,
 }

@@ -41,7 +41,7 @@ impl DataPlacement {
                         hosts(locations)
                     ),
                     format!(
-                        "move all of {} to one node; after copying a host path, pin the app there and \
+                        "move or import all of {} to one node; after copying a host path, pin the app there and \
                      add the label {DATA_ABANDON}={}",
                         list(sources),
                         hosts(locations).replace(", ", ",")
@@ -172,6 +172,18 @@ impl ServicesCore {
                 hosts.len(),
                 list(&hosts),
                 app.instances
+            ),
+        })
+    }
+
+    pub(in crate::core) fn removal_warning(&self, app: &AppDefinition) -> Option<Warning> {
+        let names = self.recreated_volumes(app);
+        (!names.is_empty()).then(|| Warning {
+            path: app.id.to_string(),
+            message: format!(
+                "starts without the files of the removed volume {}; `allot volume list --destroyed` \
+                 shows whether you can restore them",
+                list(names)
             ),
         })
     }

@@ -48,7 +48,7 @@ impl<'a> NamedVolumeCopy<'a> {
         users.is_none_or(|(one, other)| one == other)
     }
 
-    fn is_of(self, record: &AppDataRecord) -> bool {
+    pub(super) fn is_of(self, record: &AppDataRecord) -> bool {
         record
             .sources
             .contains(&LocalSource::NamedVolume(self.name.to_owned()))
@@ -70,7 +70,12 @@ impl DataLocation {
     }
 
     /// Follows a named volume to another agent, once the app's other `sources` are there too.
-    fn follow(&mut self, sources: &BTreeSet<LocalSource>, from: NamedVolumeCopy<'_>, to: &Self) {
+    pub(super) fn follow(
+        &mut self,
+        sources: &BTreeSet<LocalSource>,
+        from: NamedVolumeCopy<'_>,
+        to: &Self,
+    ) {
         if self.agent_of(from.name) != from.agent {
             return;
         }
@@ -133,7 +138,21 @@ impl ServicesCore {
         }
         let claims = users.into_iter().map(|(volume, apps)| {
             let owner = Vec::from_iter(apps.iter().map(|it| it.id.as_str())).join(", ");
-            volume.claim(self.role_of(apps[0]).to_string(), owner)
+            let has_written = |app: &&AppDefinition| {
+                let mut locations = self
+                    .data_records
+                    .get(&app.id)
+                    .into_iter()
+                    .flat_map(|it| &it.locations);
+                locations
+                    .any(|it| it.agent == volume.agent && it.paths.contains(Path::new(volume.name)))
+            };
+            let mut claim = volume.claim(self.role_of(apps[0]).to_string(), owner);
+            // With a path, the volume counts as missing if its agent lacks it.
+            if apps.iter().any(has_written) {
+                claim.container_path = volume.name.to_owned();
+            }
+            claim
         });
         claims.chain(self.claims_of_deleted_apps()).collect()
     }
@@ -214,8 +233,10 @@ impl ServicesCore {
             .and_then(|it| agents.get(it))
             .map(|it| ConstraintFields::of(it));
         let to = to.map(|it| self.location_on(it));
-        if let Some(to) = &to {
-            self.relocate_dropped(volume, to);
+        match &to {
+            Some(to) if to.agent == volume.agent => return self.record_restore(volume, to),
+            Some(to) => self.relocate_dropped(volume, to),
+            None => self.record_removal(volume),
         }
         let users = self.data_records.iter().filter(|(_, it)| volume.is_of(it));
         for (app, mut record) in Vec::from_iter(users.map(|(app, it)| (app.clone(), it.clone()))) {
@@ -237,11 +258,7 @@ impl ServicesCore {
                 Some(to) => (record.locations.iter_mut().chain(record.slots.values_mut()))
                     .for_each(|it| it.follow(&sources, volume, to)),
                 // The location stays, so that the next import says that the volume is new.
-                None if record.deleted_at.is_some() && !is_lost => {
-                    let mut agents = record.locations.iter().map(|it| it.agent_of(volume.name));
-                    let is_its_copy = agents.any(|it| it == volume.agent);
-                    (record.removed).extend(is_its_copy.then(|| volume.name.to_owned()));
-                }
+                None if record.deleted_at.is_some() && !is_lost => {}
                 None => {
                     record.locations.retain(stays);
                     record.slots.retain(|_, it| stays(it));

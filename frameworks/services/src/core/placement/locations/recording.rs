@@ -34,7 +34,7 @@ impl ServicesCore {
         if record.deleted_at.take().is_some() && !sources.iter().any(|it| record.has(it)) {
             (record.locations, record.slots) = Default::default();
         }
-        record.removed.clear();
+        self.forget_recreated(id, &mut record);
         record.record_dropped(&sources);
         if self
             .used_locations(id, |_, task| task.started_at.is_some())
