@@ -418,6 +418,13 @@ fn group_by(
             (depth, Some(extension)) if depth == 1 || prefers_extension => {
                 format!("like *.{}", extension.display())
             }
+            (1, None) if prefers_extension => {
+                let name = path.to_string_lossy();
+                format!(
+                    "like {}*",
+                    name.trim_end_matches(|it: char| it.is_ascii_digit())
+                )
+            }
             (2.., _) => format!("in {}/", path.iter().next().unwrap_or_default().display()),
             _ => path.display().to_string(),
         };

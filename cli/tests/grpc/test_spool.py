@@ -232,12 +232,10 @@ class Warnings(SpooledJobs):
                     list(self.queue.WaitJobs(request, timeout=TIMEOUT))
                 else:
                     said = self.say("allot", "job", "fetch", clusters[step])
-            name = "result"
-            # A delivery replaces no result that arrived after its submission (docs/projects.md).
+            # A result that arrived after the last submission moves beside that one's (docs/projects.md).
             if has_delivery and order == "rerun failed fixed":
-                name += f".~{clusters['fixed']}.0~"
-                self.assertIn(name, said)
-            self.assertEqual((directory / name).read_text(), "good\n", (order, fields))
+                self.assertIn(f"which is now result.~{clusters['failed']}.0~", said)
+            self.assertEqual((directory / "result").read_text(), "good\n", (order, fields))
             self.assertEqual((directory / "new/deep/log").read_text().count("Job terminated"), 2)
 
         self.upload("auto1", "/far/in", b"text")

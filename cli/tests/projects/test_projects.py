@@ -218,8 +218,8 @@ class Commands(Cluster):
         self.assertEqual(self.sh("mkdir -p runs/a runs/b; allot run -- sh go.sh; ls -t runs")[0], "a\nb\n")
 
     def test_the_submission_names_a_rare_omission_among_many_and_none_that_is_sent(self):
-        self.write(".gitignore", "*.log\n*.cfg\ndata/\n")
-        for name in [*(f"s{n}/v.log" for n in range(30)), "zz/local.cfg", "data/a.csv", "data/b.csv"]:
+        self.write(".gitignore", "*.log\n*.cfg\ndata/\n/c*/\n")
+        for name in [*(f"s{n}/v.log" for n in range(30)), *(f"c{n}/v" for n in range(30)), "zz/local.cfg", "data/a.csv", "data/b.csv"]:
             self.write(name, "")
         said = self.sh("allot run -- sh -c 'wc data/*.csv'")[1]
         self.assertEqual(("zz/local.cfg (ignored)" in said, "data" in said), (True, False), said)
@@ -233,6 +233,18 @@ class Commands(Cluster):
             said = self.sh(f"allot map sh go.sh {words}")[1]
             self.assertIn(note, said) if note else self.assertNotIn("note:", said.replace("note: waiting", ""))
         self.assertIn("the link in leads to data/s1", self.sh("ln -s data/s1 in; allot run -- sh go.sh")[1])
+
+    def test_a_large_database_is_not_replaced_by_a_command_that_did_not_get_it(self):
+        self.write(".gitignore", "*.db\nout/\n")
+        self.write("t.py", "import sqlite3, sys; sqlite3.connect('r.db').executescript(f'create table if not exists t(x); insert into t values(zeroblob({sys.argv[1]}))')")
+        printed, said = self.sh("allot run -- python3 t.py 1500000; allot run -- python3 t.py 1; stat -c %s r.db")
+        self.assertEqual((int(printed) > 1500000, "r.db stays" in said), (True, True), said)
+
+    def test_a_named_output_has_its_ignored_directory_and_a_link_to_the_project_has_a_note(self):
+        self.write(".gitignore", "out/\n")
+        self.write("go.sh", "echo x > $1")
+        self.assertEqual(self.sh("mkdir -p out/a/b/c/d; allot run -- sh go.sh out/a/b/c/d/r; cat out/a/b/c/d/r")[0], "x\n")
+        self.assertIn("reaches the project through a link", self.sh("ln -s study ../link; cd ../link; ! allot run -- sh go.sh $PWD/r")[1])
 
     def test_a_map_may_list_the_ignored_directory_that_is_its_input(self):
         self.write(".gitignore", "data/\n")

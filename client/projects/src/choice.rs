@@ -68,14 +68,19 @@ impl ProjectRequest {
         if let Some(selection) = &mut choice.selection {
             // A file that is too large may be on a shared file system, so it only gets a note.
             if let Ok(start) = self.current.strip_prefix(&selection.root)
-                && !self.named.absolute.is_empty()
-                && let absolute = self.named.absolute.iter().map(|it| start.join(it))
-                && let Ok(larger) = selection.clone().with_named(&absolute.collect())
+                && let implied = self.named.implied.iter().map(|it| start.join(it))
+                && let lacking = BTreeSet::from_iter(implied.filter(|it| {
+                    !selection
+                        .entries
+                        .contains_key(it.as_os_str().as_encoded_bytes())
+                }))
+                && !lacking.is_empty()
+                && let Ok(larger) = selection.clone().with_named(&lacking)
             {
                 *selection = larger;
             }
             if let Ok(start) = self.current.strip_prefix(&selection.root) {
-                let named = self.named.paths.iter().chain(&self.named.absolute);
+                let named = self.named.paths.iter().chain(&self.named.implied);
                 selection.forget_complete_directories(&named.map(|it| start.join(it)).collect());
             }
             let mentioned = Mentions::find(selection, &self.current, &self.named);

@@ -45,8 +45,9 @@ pub struct NamedPaths {
     pub has_program: bool,
     /// A file that it names through `..`.
     pub outside: Option<PathBuf>,
-    /// The files of that directory that it names by absolute paths. Those alone send no project.
-    pub(crate) absolute: BTreeSet<PathBuf>,
+    /// The files there that it names by absolute paths, and the directories of its new files. Those
+    /// alone send no project.
+    pub(crate) implied: BTreeSet<PathBuf>,
     /// The first commands of a map. Their inputs travel with them, and are only searched for paths.
     pub(crate) samples: Vec<Self>,
     /// Its words, with a space between them.
@@ -75,8 +76,10 @@ impl NamedPaths {
             let path = as_path(it).strip_prefix(directory).ok()?;
             existing(&path.as_os_str().as_bytes().to_vec()).filter(|_| as_path(it).is_file())
         });
+        let new = texts.iter().filter(|it| existing(it).is_none());
+        let parents = new.filter_map(|it| existing(&split(it).0.to_vec()));
         Self {
-            absolute: absolute.collect(),
+            implied: absolute.chain(parents).collect(),
             samples: Vec::new(),
             paths,
             has_program,

@@ -10,7 +10,7 @@ const NOTES_MAX: usize = 10;
 /// command's version is.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ResultNote {
-    #[error("{} stays, because it is not the version that the command got; the command's version is {}; unless you have changed it yourself, give each command a file of its own", .0.display(), .1.display())]
+    #[error("{} stays, because it is not the version that the command got; the command's version is {}; unless yours is from you or from a later submission, give each command a file of its own", .0.display(), .1.display())]
     Conflict(PathBuf, PathBuf),
     #[error("{} is this command's version; it did not get that of an earlier submission, which is now {}; files that only that one has changed stay, so the two runs may be mixed", .0.display(), .1.display())]
     Overtaken(PathBuf, PathBuf),
@@ -53,7 +53,7 @@ pub enum ResultNote {
     Merged(PathBuf),
     #[error("{} was a hard link, but arrives as a separate file; its other names do not change with it", .0.display())]
     Unlinked(PathBuf),
-    #[error("the command deleted its copy of {}, and yours stays; later commands get it again, unless you delete it", .0.display())]
+    #[error("the command deleted its copy of {}, and yours stays; later commands may get it again, unless you delete it", .0.display())]
     NotDeleted(PathBuf),
     #[error("{} does not come back ({})", .0.display(), .1)]
     Skipped(PathBuf, String),

@@ -205,15 +205,25 @@ impl Mentions {
         let texts = texts(selection, start.as_os_str().as_bytes(), named);
         let samples = named.samples.iter().map(|it| &it.line);
         let with_samples = Vec::from_iter(texts.iter().chain(samples).cloned());
+        let mut absolute = absolute(&with_samples, &selection.root);
+        let leads_inside = |path: &mut String| {
+            Path::new(path)
+                .canonicalize()
+                .is_ok_and(|it| it.starts_with(&selection.root))
+        };
+        let link_note = absolute.extract_if(.., leads_inside).last().map(|path| {
+            format!("the command mentions {path}, which reaches the project through a link that agents may lack; use a relative path, or `pwd -P`")
+        });
         Self {
             collation: collation_for(&texts),
             notes: Vec::from_iter(
                 unsent_mentions::note(&texts, selection, start)
                     .into_iter()
-                    .chain(git_note(&texts, selection)),
+                    .chain(git_note(&texts, selection))
+                    .chain(link_note),
             ),
             relative: relative(&texts, &selection.root, current),
-            absolute: absolute(&with_samples, &selection.root),
+            absolute,
             access_program: ACCESS_PROGRAMS.into_iter().find(|name| {
                 let mut words = texts
                     .iter()

@@ -280,6 +280,14 @@ impl ResultDelivery<'_> {
             self.report.note(ResultNote::Overtaken(path, beside));
             return Ok(Vacancy::Free);
         }
+        // A program that has not got its database creates an empty one.
+        if placement == Placement::KeepEarlier
+            && header.base.is_none()
+            && !existing.is_of_command(self.origin)
+            && journals::is_database(directory, name)
+        {
+            return Ok(Vacancy::Blocked);
+        }
         self.remove_journals(directory, directory_path, name);
         if placement == Placement::KeepEarlier {
             // That fails behind a link or a mount, where both versions then stay side by side.
