@@ -16,7 +16,7 @@ use hyper::Method;
 use tokio::time::timeout;
 
 pub(crate) use self::backups::{
-    needs_backup, problems, unexported_data, warn_of_unreachable_writers,
+    needs_backup, note_volumes_of_apps, problems, unexported_data, warn_of_unreachable_writers,
 };
 use self::node::AgentVolumeClient;
 use crate::context::CliContext;

@@ -137,6 +137,10 @@ async fn try_run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<u8> {
     let (host_user, has_image) = (args.host_user.clone(), args.container.image.is_some());
     let run_time = (args.workload.run_time()).map_or(RunTime::Unknown, RunTime::AtMost);
     let filter = AgentFilter::new(&args.workload.constraint)?;
+    let volumes = args.container.named_volumes();
+    if !volumes.is_empty() && args.workload.constraint.is_empty() {
+        crate::inventory::note_volumes_of_apps(ctx, &volumes).await;
+    }
     let time_limit = args.workload.time;
     let (image, workdir) = (
         args.container.image.as_deref(),

@@ -111,6 +111,25 @@ pub(crate) async fn warn_of_unreachable_writers(ctx: &CliContext, app: &str) {
     }
 }
 
+/// A task that may run anywhere gets these named volumes from whichever agent it starts on.
+pub(crate) async fn note_volumes_of_apps(ctx: &CliContext, names: &[String]) {
+    let is_named = |id: &str| {
+        id.split_once('/')
+            .is_some_and(|it| names.iter().any(|name| name == it.1))
+    };
+    let Ok(all) = VolumeInventory::gather_claimed(ctx, TIMEOUT, |it| is_named(&it.id)).await else {
+        return;
+    };
+    for volume in all.volumes.iter().filter(|_| all.agents.len() > 1) {
+        if let Some((_, claim)) = volume.claims.first() {
+            output::note(&format!(
+                "{} of {} is on {2}, and any other node has a separate copy; to use that one, pass `--constraint hostname={2}`",
+                volume.id, claim.owner, volume.node
+            ));
+        }
+    }
+}
+
 /// Each host path and external volume to which an app with the label `ALLOT_DATA=exclusive` writes,
 /// with that app.
 pub(crate) async fn unexported_data(ctx: &CliContext) -> anyhow::Result<Vec<String>> {

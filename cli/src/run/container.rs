@@ -60,6 +60,14 @@ pub(super) struct ContainerFlags {
 }
 
 impl ContainerFlags {
+    pub(super) fn named_volumes(&self) -> Vec<String> {
+        let names = self.volume.iter().filter_map(|it| match &it.source {
+            VolumeSource::Named(name) => Some(name.clone()),
+            _ => None,
+        });
+        names.collect()
+    }
+
     /// Builds the command, wrapped in its container if it has one, and returns it with its
     /// published ports.
     ///

@@ -319,6 +319,19 @@ pub(super) async fn remove(
     {
         notify_former_apps(ctx, &volume.id, &volume.agent_id, None).await;
     }
+    let is_other_copy =
+        |it: &&ListedVolume| it.id == volume.id && it.agent_id != volume.agent_id && it.is_orphan;
+    for copy in all
+        .volumes
+        .iter()
+        .filter(is_other_copy)
+        .filter(|_| volume.kind == ListedVolumeKind::Named && !volume.is_orphan)
+    {
+        output::note(&format!(
+            "{1} has an older copy, on which its apps may start; to start empty, run `allot volume rm {0} --node {1}`",
+            copy.id, copy.node
+        ));
+    }
     if !stored.is_empty() {
         output::note(super::KEPT_NOTE);
     }

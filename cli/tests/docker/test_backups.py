@@ -443,6 +443,25 @@ class Cluster(unittest.TestCase):
         wait_for_text("/redo/db", "/data/starts", "x\nx\n")
         allot("app", "rm", "/redo/db", "--wait")
 
+    def test_the_labels_of_an_import_do_not_outlast_a_restore_or_a_removal(self):
+        allot("app", "import", project("label"), "--wait")
+        wait_for_text("/label/db", "/data/starts", "x\n")
+        allot("volume", "export", "/label/db", "label.tar")
+        for name, cure, starts in [("lost1", ("import", "/label/db", "label.tar", "--to", "two"), "x\nx\n"), ("lost2", ("rm", "/label/db", "--force"), "x\n")]:
+            with agent(name, host.ROOT / name):
+                allot("volume", "import", f"0/{name}", "label.tar", "--to", name)
+                allot("app", "import", project("label", name=name), "--wait")
+                run = ["run", "--image", image.name("plain"), "-v", f"{name}:/d", "--", "ls", "/d"]
+                advice = re.search(r"pass `(--constraint \S+)`", allot(*run))[1].split()
+                self.assertIn("starts", allot("run", *advice, *run[1:]))
+                allot("app", "scale", "/label/db", 0, "--wait")
+                attempt("volume", "rm", name, "--node", "two")
+            allot("node", "rm", name)
+            allot("volume", *cure)
+            allot("app", "scale", "/label/db", 1, "--wait")
+            wait_for_text("/label/db", "/data/starts", starts)
+        allot("app", "rm", "/label/db", "--wait")
+
     def test_a_renamed_service_hears_that_its_anonymous_volume_stays_behind(self):
         service = {"image": image.name("plain"), "command": ["sleep", "600"], "stop_grace_period": "0s", "volumes": ["/data"]}
         allot("app", "import", save("anon.yml", {"name": "anon", "services": {"a": service}}), "--wait")

@@ -456,7 +456,9 @@ impl ServicesCore {
         let related = self.beside_related_data(app, &mounted);
         let agents = &self.scheduler.plan().agents;
         let mut listed = Vec::new();
-        for name in app.label_items(DATA_HOSTS) {
+        // The label is older than the removal of the data.
+        let is_current = self.recreated_volumes(app).is_empty();
+        for name in app.label_items(DATA_HOSTS).filter(|_| is_current) {
             let (before, found) = (
                 listed.len(),
                 agents

@@ -181,7 +181,7 @@ impl ServicesCore {
         (!names.is_empty()).then(|| Warning {
             path: app.id.to_string(),
             message: format!(
-                "starts without the files of the removed volume {}; `allot volume list --destroyed` \
+                "starts without the files of the removed volume {}, empty or on an older copy; `allot volume list --destroyed` \
                  shows whether you can restore them",
                 list(names)
             ),

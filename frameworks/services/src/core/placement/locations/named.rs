@@ -232,7 +232,11 @@ impl ServicesCore {
         let fields = to
             .and_then(|it| agents.get(it))
             .map(|it| ConstraintFields::of(it));
-        let to = to.map(|it| self.location_on(it));
+        // An app may have abandoned that host, but the operator has now chosen it.
+        let to = to.map(|it| DataLocation {
+            is_new_start: true,
+            ..self.location_on(it)
+        });
         match &to {
             Some(to) if to.agent == volume.agent => return self.record_restore(volume, to),
             Some(to) => self.relocate_dropped(volume, to),
