@@ -272,7 +272,7 @@ impl VolumeInventory {
                 a.id, a.node, b.node
             ))),
             [a, b, ..] => Err(CliError::Usage(format!(
-                "{requested:?} matches {} volumes, such as {} on {} and {} on {}; use the id, or add --node",
+                "{requested:?} matches {} volumes, such as {} on {} and {} on {}; use the id",
                 found.len(),
                 a.id,
                 a.node,

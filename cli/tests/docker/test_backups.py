@@ -462,6 +462,21 @@ class Cluster(unittest.TestCase):
             wait_for_text("/label/db", "/data/starts", starts)
         allot("app", "rm", "/label/db", "--wait")
 
+    def test_another_path_of_a_directory_hears_of_the_volume_that_it_has_become(self):
+        def file(name, *mounts):
+            service = {"image": image.name("plain"), "command": ["sleep", "600"], "stop_grace_period": "0s", "volumes": mounts}
+            return save(name, {"name": "nest", "services": {"a": service}})
+
+        allot("app", "import", file("nest.yml", "./var/db:/db"), "--wait")
+        allot("app", "rm", "/nest", "--group", "--wait")
+        (host.ROOT / "deploy").mkdir()
+        for name, mounts, has_note in [
+            ("nest.yml", ["./var:/all:ro"], True), ("nest.yml", ["./var/db/sub:/db"], True), ("deploy/nest.yml", ["../var/db:/db"], True),
+            ("nest.yml", ["./var/db:/db", "./var/dbs:/other"], False),
+        ]:
+            said = allot("app", "import", file(name, *mounts), "--dry-run")
+            self.assertEqual("files of the named volume nest_dir.var__db" in said, has_note, said)
+
     def test_a_renamed_service_hears_that_its_anonymous_volume_stays_behind(self):
         service = {"image": image.name("plain"), "command": ["sleep", "600"], "stop_grace_period": "0s", "volumes": ["/data"]}
         allot("app", "import", save("anon.yml", {"name": "anon", "services": {"a": service}}), "--wait")

@@ -111,6 +111,36 @@ fn word(path: &Path, project: &Project<'_>) -> String {
     format!("{}{}", "_up".repeat(n_up), String::from_iter(escaped))
 }
 
+fn volume_name(word: &str, project: &Project<'_>) -> String {
+    format!("{}_dir.{word}", project.name)
+}
+
+/// Names the volumes that stand for other directories of the project, and whose files a mount may
+/// have under Compose: those above or below it, and for a new one those that the file lacks.
+fn note_earlier_volumes(services: &[ComposeService], project: &Project<'_>, notes: &ComposeWarnings) {
+    let (used, prefix) = (&project.present.used, volume_name("", project));
+    let earlier = BTreeSet::from_iter(used.iter().filter_map(|it| it.volume_name()?.strip_prefix(&prefix)));
+    let binds = || services.iter().flat_map(|service| service.binds.iter().map(move |it| (service, it)));
+    let mounted = BTreeSet::from_iter(binds().map(|(_, it)| word(&it.path, project)));
+    let contains = |outer: &str, inner: &str| inner.strip_prefix(outer).is_some_and(|it| outer.is_empty() || it.starts_with("__"));
+    for (service, bind) in binds() {
+        let own = word(&bind.path, project);
+        let is_new = !bind.is_read_only && !earlier.contains(&*own) && !used.contains(&LocalSource::HostPath(bind.path.clone()));
+        let is_related = |other: &&&str| {
+            **other != own && (contains(&own, other) || contains(other, &own) || is_new && !mounted.contains(**other))
+        };
+        if let Some(other) = earlier.iter().find(is_related) {
+            notes.add(format!(
+                "services.{}.volumes: {} does not have the files of the named volume {}, which an earlier import \
+                 made of another path; if it needs them, mount that volume as `external`",
+                service.name,
+                bind.path.display(),
+                volume_name(other, project)
+            ));
+        }
+    }
+}
+
 pub(super) fn attach(
     services: &mut [ComposeService],
     project: &Project<'_>,
@@ -122,9 +152,10 @@ pub(super) fn attach(
         .flat_map(|it| &it.binds)
         .filter(|it| !it.is_read_only);
     let written = BTreeSet::from_iter(writable.map(|it| it.path.clone()));
+    note_earlier_volumes(services, project, notes);
     for service in services {
         for bind in std::mem::take(&mut service.binds) {
-            let name = format!("{}_dir.{}", project.name, word(&bind.path, project));
+            let name = volume_name(&word(&bind.path, project), project);
             let subject = format!(
                 "services.{}.volumes: no agent allows {}",
                 service.name,

@@ -41,9 +41,9 @@ impl DataPlacement {
                         hosts(locations)
                     ),
                     format!(
-                        "move or import all of {} to one node; after copying a host path, pin the app there and \
+                        "move or import {} to the same node; after copying a host path, pin the app there and \
                      add the label {DATA_ABANDON}={}",
-                        list(sources),
+                        list(sources.iter().filter(|it| it.volume_name().is_none_or(|name| !locations.iter().all(|it| it.moved.contains_key(name))))),
                         hosts(locations).replace(", ", ",")
                     ),
                 ))
