@@ -177,6 +177,15 @@ impl JoinArgs {
         hosts: Vec<String>,
     ) -> anyhow::Result<ComponentCredentials> {
         let joined = self.open(ctx, directory, hosts).await?;
+        let file = directory.join(FILE);
+        let kind = Material::read(&file).ok().and_then(|it| Some(it.identity()?.kind));
+        if let Some(PrincipalKind::Master | PrincipalKind::Agent) = kind {
+            output::note(&format!(
+                "clients will reject this framework, because it has joined with the token of a master \
+                 or an agent; delete {}, and pass --join with one from `allot token add program NAME`",
+                file.display()
+            ));
+        }
         let (credentials, masters) = (joined.credentials.clone(), joined.masters.clone());
         if credentials.are_there() {
             tokio::spawn(keep(credentials, Vec::new()));

@@ -1175,6 +1175,26 @@ class Executor(Cluster):
             """)
         self.assertEqual(printed, "1\n")
 
+    def test_a_dask_task_that_returns_a_memory_map_has_written_its_file(self):
+        printed, _ = self.python("""
+            import numpy as np
+            from allotment.dask import AllotmentCluster
+            def fill(n):
+                rows = np.load("grid.npy", mmap_mode="r+")
+                rows[n] = n + 1
+                rows.flush()
+                return rows
+            np.save("grid.npy", np.zeros(4, int))
+            with AllotmentCluster(2, cpus=0.1, mem="1g") as cluster, cluster.get_client() as client:
+                client.wait_for_workers(2)
+                kept = []
+                for n, worker in enumerate([*client.nthreads()] * 2):
+                    kept.append(client.submit(fill, n, workers=worker))
+                    kept[-1].result()
+                    print(*np.load("grid.npy"))
+            """)
+        self.assertEqual(printed, "1 0 0 0\n1 2 0 0\n1 2 3 0\n1 2 3 4\n")
+
     def test_the_tasks_of_a_dask_cluster_see_current_files(self):
         printed, _ = self.python("""
             import dask, dask.dataframe as dd

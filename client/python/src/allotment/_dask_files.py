@@ -43,6 +43,7 @@ class ExchangingThreadPoolExecutor(ThreadPoolExecutor):
         super().__init__(n_threads, thread_name_prefix="Dask-Default-Threads")
         self._exchanging = threading.Lock()
         self._is_behind = True
+        self._n_running = 0
 
     def attach(self, worker: Worker) -> None:
         self._worker = worker
@@ -53,10 +54,12 @@ class ExchangingThreadPoolExecutor(ThreadPoolExecutor):
             with self._exchanging:
                 if self._is_behind:
                     self._exchange()
+                self._n_running += 1
             try:
                 return function(*args, **kwargs)
             finally:
                 with self._exchanging:
+                    self._n_running -= 1
                     self._exchange()
 
         future: Future[Any] = super().submit(run)
@@ -69,5 +72,5 @@ class ExchangingThreadPoolExecutor(ThreadPoolExecutor):
         is_behind = self._is_behind
         if is_behind:
             self._is_behind = False
-        if _worker.Worker.current.exchange_files(is_behind):
+        if _worker.Worker.current.exchange_files(is_behind, self._n_running == 0):
             self._worker.loop.add_callback(self._worker.batched_send, {"op": CHANGED})

@@ -52,9 +52,9 @@ class Worker:
         """Whether it has a copy of the caller's files, and its agent can update that during a call."""
         return bool(self._settings.get("exchanges_files"))
 
-    def exchange_files(self, is_behind: bool) -> bool:
+    def exchange_files(self, is_behind: bool, is_idle: bool) -> bool:
         """Send the running call's finished files, and return whether there were any. One thread at a time may."""
-        self._link.send(record(records.EXCHANGE, bytes([is_behind])))
+        self._link.send(record(records.EXCHANGE, bytes([is_behind, is_idle])))
         return self._link.receive(records.EXCHANGE) == b"\1"
 
     def serve(self) -> None:

@@ -259,7 +259,8 @@ impl PythonProcess {
                     self.flush(call).await;
                 }
                 PythonEvent::Record(record::EXCHANGE, data) => {
-                    let has_sent = self.exchange_files(call, *data == [1]).await?;
+                    let [is_behind, is_idle] = [0, 1].map(|at| data.get(at) == Some(&1));
+                    let has_sent = self.exchange_files(call, is_behind, is_idle).await?;
                     self.write(record::EXCHANGE, &[has_sent.into()]).await;
                 }
                 PythonEvent::Record(kind, data) => record::put(&mut self.unsent, kind, &data),

@@ -69,13 +69,14 @@ impl PythonProcess {
     }
 
     /// Sends the finished files of a running call, and returns whether there were any. The reply
-    /// that follows them shows that they have arrived.
+    /// that follows them shows that they have arrived. If it `is_idle`, its open files count as finished.
     pub(super) async fn exchange_files(
         &mut self,
         call: &CurrentCall,
         is_behind: bool,
+        is_idle: bool,
     ) -> io::Result<bool> {
-        let has_sent = self.send_files(call, true).await?;
+        let has_sent = self.send_files(call, !is_idle).await?;
         if has_sent || is_behind {
             self.catch_up(call).await?;
         }
