@@ -178,7 +178,9 @@ impl JoinArgs {
     ) -> anyhow::Result<ComponentCredentials> {
         let joined = self.open(ctx, directory, hosts).await?;
         let file = directory.join(FILE);
-        let kind = Material::read(&file).ok().and_then(|it| Some(it.identity()?.kind));
+        let kind = Material::read(&file)
+            .ok()
+            .and_then(|it| Some(it.identity()?.kind));
         if let Some(PrincipalKind::Master | PrincipalKind::Agent) = kind {
             output::note(&format!(
                 "clients will reject this framework, because it has joined with the token of a master \

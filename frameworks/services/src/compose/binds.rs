@@ -117,17 +117,37 @@ fn volume_name(word: &str, project: &Project<'_>) -> String {
 
 /// Names the volumes that stand for other directories of the project, and whose files a mount may
 /// have under Compose: those above or below it, and for a new one those that the file lacks.
-fn note_earlier_volumes(services: &[ComposeService], project: &Project<'_>, notes: &ComposeWarnings) {
+fn note_earlier_volumes(
+    services: &[ComposeService],
+    project: &Project<'_>,
+    notes: &ComposeWarnings,
+) {
     let (used, prefix) = (&project.present.used, volume_name("", project));
-    let earlier = BTreeSet::from_iter(used.iter().filter_map(|it| it.volume_name()?.strip_prefix(&prefix)));
-    let binds = || services.iter().flat_map(|service| service.binds.iter().map(move |it| (service, it)));
+    let earlier = BTreeSet::from_iter(
+        used.iter()
+            .filter_map(|it| it.volume_name()?.strip_prefix(&prefix)),
+    );
+    let binds = || {
+        services
+            .iter()
+            .flat_map(|service| service.binds.iter().map(move |it| (service, it)))
+    };
     let mounted = BTreeSet::from_iter(binds().map(|(_, it)| word(&it.path, project)));
-    let contains = |outer: &str, inner: &str| inner.strip_prefix(outer).is_some_and(|it| outer.is_empty() || it.starts_with("__"));
+    let contains = |outer: &str, inner: &str| {
+        inner
+            .strip_prefix(outer)
+            .is_some_and(|it| outer.is_empty() || it.starts_with("__"))
+    };
     for (service, bind) in binds() {
         let own = word(&bind.path, project);
-        let is_new = !bind.is_read_only && !earlier.contains(&*own) && !used.contains(&LocalSource::HostPath(bind.path.clone()));
+        let is_new = !bind.is_read_only
+            && !earlier.contains(&*own)
+            && !used.contains(&LocalSource::HostPath(bind.path.clone()));
         let is_related = |other: &&&str| {
-            **other != own && (contains(&own, other) || contains(other, &own) || is_new && !mounted.contains(**other))
+            **other != own
+                && (contains(&own, other)
+                    || contains(other, &own)
+                    || is_new && !mounted.contains(**other))
         };
         if let Some(other) = earlier.iter().find(is_related) {
             notes.add(format!(

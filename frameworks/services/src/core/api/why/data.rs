@@ -43,7 +43,13 @@ impl DataPlacement {
                     format!(
                         "move or import {} to the same node; after copying a host path, pin the app there and \
                      add the label {DATA_ABANDON}={}",
-                        list(sources.iter().filter(|it| it.volume_name().is_none_or(|name| !locations.iter().all(|it| it.moved.contains_key(name))))),
+                        list(
+                            sources
+                                .iter()
+                                .filter(|it| it.volume_name().is_none_or(|name| !locations
+                                    .iter()
+                                    .all(|it| it.moved.contains_key(name))))
+                        ),
                         hosts(locations).replace(", ", ",")
                     ),
                 ))
