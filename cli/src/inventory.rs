@@ -272,7 +272,7 @@ impl VolumeInventory {
                 a.id, a.node, b.node
             ))),
             [a, b, ..] => Err(CliError::Usage(format!(
-                "{requested:?} matches {} volumes, such as {} on {} and {} on {}; use the id",
+                "{requested:?} matches {} volumes, such as {} on {} and {} on {}; use the id, or export them to a directory",
                 found.len(),
                 a.id,
                 a.node,
@@ -376,7 +376,10 @@ pub(crate) async fn warn_of_data(ctx: &CliContext, agent: &AgentView) {
             .map(str::to_owned),
     );
     names = owners.into_iter().collect();
-    names.truncate(NAMED_MAX);
+    if names.len() > NAMED_MAX {
+        let n_more = names.drain(NAMED_MAX..).count();
+        names.push(format!("and {n_more} more"));
+    }
     let fix = match agent.state == "registered" {
         true => "Before you decommission the node, run `allot volume move VOLUME --to NODE`",
         false => {

@@ -127,8 +127,8 @@ impl ServicesApiClient {
             let attention = self.attention().await?;
             let troubled = || items(&attention).filter(|it| apps.contains(&it["id"]));
             let Some(down) = troubled().find(is_down) else {
-                let failed =
-                    troubled().filter(|it| ["failed", "unhealthy"].contains(&text(it, "state")));
+                let failed = troubled()
+                    .filter(|it| ["failed", "suspect", "unhealthy"].contains(&text(it, "state")));
                 failed.for_each(|it| output::note(&explain(it)));
                 return Ok(());
             };

@@ -477,6 +477,18 @@ class Cluster(unittest.TestCase):
             said = allot("app", "import", file(name, *mounts), "--dry-run")
             self.assertEqual("files of the named volume nest_dir.var__db" in said, has_note, said)
 
+    def test_a_service_goes_to_the_only_agent_that_allows_its_new_path(self):
+        allot("app", "import", project("path", f"{DATA}/before"), "--wait")
+        only = host.VOLUMES.with_name("only")
+        only.mkdir()
+        flags = ["--hostname=only", f"--work-dir={host.ROOT}/only-work", f"--host-path-volumes={only}"]
+        with host.daemon("only", [ALLOT, "agent", "--port=0", *flags], "ready agent"):
+            host.wait_until("its paths", lambda: "starts on only" in attempt("app", "import", project("path", f"{only}/after"), "--dry-run")[1])
+            allot("app", "import", "path.yml", "--wait")
+            wait_for_text("/path/db", "/data/starts", "x\n")
+            allot("app", "rm", "/path/db", "--wait")
+        allot("node", "rm", "only")
+
     def test_a_renamed_service_hears_that_its_anonymous_volume_stays_behind(self):
         service = {"image": image.name("plain"), "command": ["sleep", "600"], "stop_grace_period": "0s", "volumes": ["/data"]}
         allot("app", "import", save("anon.yml", {"name": "anon", "services": {"a": service}}), "--wait")

@@ -141,6 +141,7 @@ fn note_earlier_volumes(
     for (service, bind) in binds() {
         let own = word(&bind.path, project);
         let is_new = !bind.is_read_only
+            && !bind.path.is_file()
             && !earlier.contains(&*own)
             && !used.contains(&LocalSource::HostPath(bind.path.clone()));
         let is_related = |other: &&&str| {
@@ -152,7 +153,7 @@ fn note_earlier_volumes(
         if let Some(other) = earlier.iter().find(is_related) {
             notes.add(format!(
                 "services.{}.volumes: {} does not have the files of the named volume {}, which an earlier import \
-                 made of another path; if it needs them, mount that volume as `external`",
+                 has made; if it needs them, mount that volume as `external`",
                 service.name,
                 bind.path.display(),
                 volume_name(other, project)

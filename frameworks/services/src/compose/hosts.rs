@@ -165,7 +165,19 @@ impl ComposeService {
                 .place(project)
                 .is_some_and(|it| it.local_data.contains(&source));
             let is_per_host = self.has_copy_per_host(&source, project);
-            let agents = present.holders(&source);
+            let mut agents = present.holders(&source);
+            // A new path is created where it is allowed, which may not be where the service has run.
+            if let (LocalSource::HostPath(path), Some(place)) = (&source, self.place(project))
+                && agents.is_empty()
+                && !place.hosts.is_empty()
+                && let allowing = present.select(|it| it.allows(path))
+                && allowing
+                    .iter()
+                    .all(|it| !place.hosts.contains(&present.agents[*it].host))
+                && !self.has_had(&source, project)
+            {
+                agents = allowing;
+            }
             if !is_per_host && (!is_tied || ties.is_empty()) && agents.len() < present.agents.len()
             {
                 let is_new = !self.has_had(&source, project);

@@ -355,7 +355,9 @@ impl MapResults {
                 self.n_earlier
             ));
         }
-        if is_kept {
+        if is_kept && n_waiting == 0 {
+            output::note("--resume continues the map");
+        } else if is_kept {
             output::note(&format!(
                 "finished results that wait for an earlier one: {n_waiting}; --resume continues the map and prints them"
             ));
