@@ -479,8 +479,8 @@ class Cluster(unittest.TestCase):
 
     def test_a_service_goes_to_the_only_agent_that_allows_its_new_path(self):
         allot("app", "import", project("path", f"{DATA}/before"), "--wait")
-        only = host.VOLUMES.with_name("only")
-        only.mkdir()
+        only = "/mnt"
+        host.run("mount", "-t", "tmpfs", "tmpfs", only)
         flags = ["--hostname=only", f"--work-dir={host.ROOT}/only-work", f"--host-path-volumes={only}"]
         with host.daemon("only", [ALLOT, "agent", "--port=0", *flags], "ready agent"):
             host.wait_until("its paths", lambda: "starts on only" in attempt("app", "import", project("path", f"{only}/after"), "--dry-run")[1])
