@@ -264,8 +264,10 @@ class Cluster(unittest.TestCase):
         allot("app", "import", project("dumps", path / "dumps"))
         wait_for_failure("/dumps/db", f"no longer mounted at {path}")
         allot("app", "rm", "/dumps/db", "--wait")
+        # A retry would otherwise start it once more than the test counts.
+        allot("app", "scale", "/logs/db", 0, "--force", "--wait")
         host.run("mount", "--bind", str(away), str(path))
-        allot("app", "restart", "/logs/db", "--force", "--wait")
+        allot("app", "scale", "/logs/db", 1, "--wait")
         wait_for_text("/logs/db", "/data/starts", "x\nx\n")
 
         allot("app", "rm", "/logs/db", "--wait")
@@ -274,8 +276,10 @@ class Cluster(unittest.TestCase):
         with agent("seven", host.ROOT / "seven"):
             self.assertIn("starts on two", allot("app", "import", project("copy", path), "--dry-run"))
         allot("node", "rm", "seven")
-        Path(wait_for_failure("/logs/db", r"or delete (\S+) to start without")[1]).unlink()
-        allot("app", "restart", "/logs/db", "--force", "--wait")
+        record = Path(wait_for_failure("/logs/db", r"or delete (\S+) to start without")[1])
+        allot("app", "scale", "/logs/db", 0, "--force", "--wait")
+        record.unlink()
+        allot("app", "scale", "/logs/db", 1, "--wait")
         wait_for_text("/logs/db", "/data/starts", "x\n")
         allot("app", "rm", "/logs/db", "--wait")
 

@@ -162,7 +162,7 @@ class Commands(Cluster):
     def test_a_resumed_map_says_that_its_script_has_changed(self):
         self.write("go.sh", "echo $1")
         resume = "allot map --joblog jobs --resume sh go.sh ::: 1"
-        self.assertNotIn("has changed", self.sh(f"{resume}; {resume} 2")[1])
+        self.assertNotIn("has changed", self.sh(f"{resume}; sleep 0.1; touch jobs.results; echo 1 >> out; {resume} 2 >> out")[1])
         self.assertIn("go.sh is new or has changed since the last run", self.sh(f"sleep 0.1; echo : >> go.sh; {resume} 2 3")[1])
 
     def test_a_resumed_map_names_an_edited_input_and_a_deleted_result(self):
@@ -488,7 +488,7 @@ class Commands(Cluster):
 
     def test_a_command_hears_that_it_lacks_the_results_of_a_job_and_its_standard_input(self):
         self.write("go.sh", "touch out")
-        _, said = self.sh("""id=$(submit -- sh go.sh); soon "allot job history | grep -F $id.0"
+        _, said = self.sh("""id=$(submit -- sh go.sh); soon "allot job history | grep '^ *$id[.]0 '"
             allot run -- sh go.sh < go.sh; allot job fetch $id; allot run -- sh go.sh < /dev/null; seq 3 | allot job run -- cat go.sh""")
         self.assertEqual((said.count("the files of the earlier job"), said.count("does not get this standard input")), (1, 2), said)
 

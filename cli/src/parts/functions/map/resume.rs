@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -14,24 +15,31 @@ use crate::queue::project::SentProject;
 pub(super) struct EarlierRun {
     joblog: PathBuf,
     ended: SystemTime,
+    /// The map writes its results and its output after its log.
+    own_inodes: Vec<u64>,
 }
 
 impl EarlierRun {
     /// This must precede the first write to the log.
     pub(super) fn of(joblog: &Path) -> Option<Self> {
+        let results = joblog.with_added_extension("results");
+        let own = [&results, Path::new("/dev/stdout"), Path::new("/dev/stderr")].into_iter();
         Some(Self {
+            own_inodes: own
+                .filter_map(|it| Some(it.metadata().ok()?.ino()))
+                .collect(),
             ended: joblog.metadata().ok()?.modified().ok()?,
             joblog: joblog.to_owned(),
         })
     }
 
     fn is_edited(&self, path: &Path) -> bool {
-        // The shell has just emptied a file for the map's own output.
         let file = path
             .metadata()
             .ok()
-            .filter(|it| it.is_file() && it.len() > 0);
-        file.is_some_and(|it| it.modified().is_ok_and(|it| it > self.ended))
+            .filter(|it| it.is_file() && !self.own_inodes.contains(&it.ino()));
+        // The shell has just emptied a file for the output of a pipeline.
+        file.is_some_and(|it| it.len() > 0 && it.modified().is_ok_and(|it| it > self.ended))
     }
 
     /// `change` says what has happened to a file.
