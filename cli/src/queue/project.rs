@@ -356,11 +356,8 @@ fn summary(snapshot: &Snapshot, sent_len: u64) -> String {
     }
     let mut omitted = group_omitted(&snapshot.omitted);
     let is_empty = |name: &str| {
-        snapshot
-            .root
-            .join(name)
-            .read_dir()
-            .is_ok_and(|mut it| it.next().is_none())
+        let path = snapshot.root.join(name);
+        !path.is_symlink() && path.read_dir().is_ok_and(|mut it| it.next().is_none())
     };
     omitted.retain(|(cause, name)| *cause != OmissionCause::Ignored || !is_empty(name));
     for (n, (cause, name)) in omitted.iter().take(OMITTED_MAX).enumerate() {

@@ -188,6 +188,7 @@ class Commands(Cluster):
         for command in ["run -- sh go.sh", "job run --wait -- sh go.sh", "map sh go.sh :::"]:
             printed, said = self.sh(f"mkdir -p empty; allot {command} $PWD/data/s1.fq >&2; cat out; rm out")
             self.assertEqual((printed, "empty" in said, "mentions" in said), ("read\n", False, False), said)
+        self.assertIn("link (ignored)", self.sh("echo link >> .gitignore; ln -s empty link; allot run -- sh go.sh go.sh; rm link out")[1])
         self.assertIn("left out the rest of data (ignored)", self.sh("allot run -- sh go.sh data/s1.fq")[1])
         for script, has_note in [
             ("cat data/s$N.fq", True), ('cat "$PWD/data/s${N}.fq"', True), ("true f'data/s{n}.fq'", True), ("wc <data/s1.fq", True),

@@ -24,7 +24,7 @@ pub enum ResultNote {
     Failed(PathBuf, PathBuf),
     #[error("{} is saved as {}, because a command may not add to the hidden files of a home directory or to .ssh", .0.display(), .1.display())]
     Hidden(PathBuf, PathBuf),
-    #[error("{} is saved as {}, because you have a file or a link in the place of one of its directories; `allot run` and maps follow a link that has a line `!/LINK` in .allotignore", .0.display(), .1.display())]
+    #[error("{} is saved as {}, because you have a file or a link in the place of one of its directories; `allot run` and maps follow a link that has a line `!/LINK` in .allotignore, but a job needs a directory", .0.display(), .1.display())]
     Blocked(PathBuf, PathBuf),
     #[error("{} is saved as {}, because you still have a directory of that name", .0.display(), .1.display())]
     Directory(PathBuf, PathBuf),
