@@ -233,7 +233,17 @@ class Commands(Cluster):
         ]:
             said = self.sh(f"allot map sh go.sh {words}")[1]
             self.assertIn(note, said) if note else self.assertNotIn("note:", said.replace("note: waiting", ""))
+        for command in ["echo ~/calib | allot map sh go.sh", "allot map sh go.sh :::: <(echo ~/calib)", "echo ~/calib > l; allot map sh go.sh < l"]:
+            printed, said = self.sh(f"echo 'echo $1' > go.sh; {command}")
+            self.assertEqual((printed, "calib, which its agent" in said), (f"{self.home}/calib\n", True), said)
         self.assertIn("the link in leads to data/s1", self.sh("ln -s data/s1 in; allot run -- sh go.sh")[1])
+
+    def test_a_file_that_is_restored_with_its_time_has_a_note_if_another_command_has_changed_it(self):
+        self.write("go.sh", "chmod 644 go.sh; if [ $1 = 1 ]; then echo new > state; else cp -p state old; cp -p old state; rm old; fi")
+        self.assertNotIn("stays", self.sh("echo old > state; allot run -- sh go.sh 2")[1])
+        for command in ["allot map -j 1 sh go.sh ::: 1 2", "a=$(submit -- sh go.sh 1); b=$(submit -- sh go.sh 2); allot job wait $a; allot job wait $b"]:
+            said = self.sh(f"echo old > state; {command}")[1]
+            self.assertEqual((said.count("state stays"), "go.sh " in said), (1, False), said)
 
     def test_a_large_database_is_not_replaced_by_a_command_that_did_not_get_it(self):
         self.write(".gitignore", "*.db\nout/\n")

@@ -15,6 +15,7 @@ use crate::files::is_enclosed;
 /// The start of an archive.
 pub const MAGIC: [u8; 4] = *b"ARS1";
 pub(crate) const REMARK_NAME: &[u8] = b".allot-note";
+const REWRITTEN: &str = "it has its earlier contents and time";
 /// A header has two paths and the digests of one file of a project.
 const HEADER_LEN_MAX: u32 = 64 << 10;
 
@@ -138,6 +139,20 @@ impl ResultHeader {
             skipped: Some(text),
             ..Self::default()
         }
+    }
+
+    /// A file whose only trace of a write is its change time, as after `cp -p` or an idle `chmod`.
+    pub(crate) fn rewritten(path: Vec<u8>, base: Option<Vec<u8>>) -> Self {
+        Self {
+            path,
+            base,
+            skipped: Some(REWRITTEN.to_owned()),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn is_rewritten(&self) -> bool {
+        self.skipped.as_deref() == Some(REWRITTEN)
     }
 
     pub(crate) fn deletion(path: Vec<u8>, has_note: bool) -> Self {

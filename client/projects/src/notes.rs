@@ -55,6 +55,8 @@ pub enum ResultNote {
     Unlinked(PathBuf),
     #[error("the command deleted its copy of {}, and yours stays; later commands may get it again, unless you delete it", .0.display())]
     NotDeleted(PathBuf),
+    #[error("{} stays as another command has changed it; if this one has put its earlier version back, as with `cp -p`, that is not repeated here, so give each command a file of its own", .0.display())]
+    NotRestored(PathBuf),
     #[error("{} does not come back ({})", .0.display(), .1)]
     Skipped(PathBuf, String),
     #[error("{0}")]

@@ -503,6 +503,9 @@ impl TrackedTree {
     /// # Errors
     /// The file cannot be read.
     pub fn accept(&mut self, root: &File, change: &ResultHeader) -> io::Result<()> {
+        if change.is_rewritten() {
+            return Ok(());
+        }
         let mut version = FileVersion {
             mode: change.mode,
             contents: Some(change.target.clone()),

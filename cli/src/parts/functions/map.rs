@@ -7,6 +7,7 @@
 mod args;
 mod inputs;
 mod pattern;
+mod peek;
 mod print;
 mod progress;
 mod results;
@@ -161,11 +162,11 @@ pub(crate) async fn run(ctx: &CliContext, args: MapArgs) -> anyhow::Result<ExitC
             .print_commands(ctx.output)
             .map(|()| ExitCode::SUCCESS);
     }
+    let api = FunctionsApi::find(ctx).await?;
     let project = inputs.send_project(ctx, &args).await?;
     let temporary = (args.function.is_none())
         .then(|| temporary(&args, &mut inputs, project.as_ref()))
         .transpose()?;
-    let api = FunctionsApi::find(ctx).await?;
     let (results, finished) =
         MapResults::new(ctx, &args, &inputs, project.as_ref()).map_err(invalid)?;
     let (name, n_slots) = match (&args.function, temporary) {

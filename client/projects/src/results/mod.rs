@@ -228,6 +228,12 @@ impl ResultDelivery<'_> {
             as_path(&header.path).to_owned(),
             FileType::from_raw_mode(header.mode),
         );
+        if header.is_rewritten() {
+            if self.is_changed_by_another(header) {
+                self.report.note(ResultNote::NotRestored(path));
+            }
+            return Ok(());
+        }
         if let Some(text) = &header.skipped
             && files::split(&header.path).1 == archive::REMARK_NAME
         {

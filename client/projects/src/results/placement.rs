@@ -11,7 +11,7 @@ use super::{ResultDelivery, attributes, lock, rename};
 use crate::archive::ResultHeader;
 use crate::delivery::ResultOrigin;
 use crate::digest::read_chunks;
-use crate::files::{self, FileStamp};
+use crate::files::{self, FileStamp, SECOND_NS};
 use crate::notes::ResultNote;
 use crate::open_files::{has_reader, has_writer, lock_file};
 use crate::{journals, result_mark};
@@ -149,6 +149,19 @@ impl ExistingFile {
 }
 
 impl ResultDelivery<'_> {
+    /// Whether the user's file is another command's result, and not the version that this one got.
+    pub(super) fn is_changed_by_another(&self, header: &ResultHeader) -> bool {
+        let (parent, name) = files::split(&header.path);
+        let existing = self.open_existing(parent).ok().and_then(|directory| {
+            let stamp = FileStamp::at(&directory, name).ok()??;
+            let is_recent = stamp.changed_ns + SECOND_NS > self.origin.submitted_ns.cast_signed();
+            is_recent.then(|| ExistingFile::read(&directory, name, stamp))
+        });
+        existing.is_some_and(|it| {
+            !it.is_users() && !it.is_of_command(self.origin) && it.contents != header.base
+        })
+    }
+
     /// Renames the draft to the first version of `name` that loses nothing, and returns that. The
     /// versions before `first` are not tried. Outside the project, only results are replaced.
     pub(super) fn place(

@@ -149,7 +149,9 @@ pub(super) fn describe(
             None
         }
         FileType::RegularFile if expected.is_some_and(|it| is_unchanged(found, it)) => {
-            return Ok(None);
+            // A new hard link changes the stamp too, and a file without one may be untouched.
+            let is_known = !stamp.is_linked && expected.is_some_and(|it| it.stamp.is_some());
+            return Ok(is_known.then(|| ResultHeader::rewritten(header.path, header.base)));
         }
         FileType::RegularFile => {
             (header.len, header.modified_ns) = (stamp.len, modified_ns);

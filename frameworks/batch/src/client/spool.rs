@@ -157,8 +157,13 @@ pub(crate) async fn fetch(
     };
     let mut draft = None;
     while let Some(piece) = pieces.message().await.map_err(|s| batch.call_error(&s))? {
-        write_chunk(&piece, job, &mut draft, newer)
-            .with_context(|| format!("cannot write {}", piece.path))?;
+        write_chunk(&piece, job, &mut draft, newer).with_context(|| {
+            let path = Path::new(&piece.path);
+            match ResultsArchive::at(path).and(path.parent()) {
+                Some(directory) => format!("cannot write the results to {}", directory.display()),
+                None => format!("cannot write {}", piece.path),
+            }
+        })?;
     }
     Ok(None)
 }

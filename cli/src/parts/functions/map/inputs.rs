@@ -26,6 +26,7 @@ use indicatif::ProgressBar;
 use tokio::sync::mpsc;
 
 use super::MapArgs;
+use super::peek::PeekedPipes;
 use super::progress::{LimitedNotes, show_total};
 use crate::context::CliContext;
 use crate::output::{self, OutputFormat};
@@ -308,11 +309,9 @@ impl MapInputs {
         };
         // The archive has the named files in any case, and says which ones it lacks.
         (request.has_own_files, request.named.outside) = (true, None);
-        if let Some(command) = self
-            .command
-            .as_ref()
-            .filter(|_| self.sources.are_repeatable())
-        {
+        let has_project = request.directory.is_some() || !request.named.paths.is_empty();
+        let pipes = has_project.then(|| PeekedPipes::substitute(&mut self.sources));
+        if let Some(command) = (self.command.as_ref()).filter(|_| self.sources.are_repeatable()) {
             // The error ends the reading early, and the map itself reports any other.
             let _ended = self.read(&mut NumberedInputs(0, |number, values| {
                 add_sample(
@@ -323,6 +322,9 @@ impl MapInputs {
                 ensure!(number < SAMPLES_MAX);
                 Ok(())
             }));
+        }
+        if let Some(pipes) = pipes {
+            pipes.restore(&mut self.sources);
         }
         let (current, is_unnamed) = (request.current.clone(), request.named.paths.is_empty());
         let has_note = project::note_if_unnamed(&request, &self.words);
