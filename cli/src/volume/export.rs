@@ -77,6 +77,13 @@ impl ArchiveOutput {
                 file.display()
             )));
         }
+        let endings = ["bz2", "gz", "tgz", "xz", "zst"];
+        if (file.extension()).is_some_and(|it| endings.iter().any(|ending| it == *ending)) {
+            output::note(&format!(
+                "{} is not compressed, despite its name; for that, export to `-` and pipe it through gzip",
+                file.display()
+            ));
+        }
         Ok(Self::File(files::private_draft(file)?, file.to_owned()))
     }
 
@@ -182,6 +189,12 @@ async fn to_file(
         ));
     }
     volume.files()?;
+    if let Some(other) = label::volume_in(file).filter(|it| *it != volume.id) {
+        output::note(&format!(
+            "this replaces {}, which is an archive of another volume, {other}",
+            file.display()
+        ));
+    }
     let node = all.node(&volume.agent_id).await?;
     save(
         ctx,

@@ -1,5 +1,9 @@
 //! The comment at the start of an archive that names its volume. Other programs ignore it.
 
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+
 use tar::{EntryType, Header, PaxExtensions};
 
 const BLOCK_LEN: usize = 512;
@@ -29,4 +33,13 @@ pub(super) fn volume_of(start: &[u8]) -> Option<String> {
     values
         .find_map(|it| it.strip_prefix(PREFIX))
         .map(str::to_owned)
+}
+
+/// The volume of the archive at this path, if there is one.
+pub(super) fn volume_in(path: &Path) -> Option<String> {
+    let (file, mut start) = (File::open(path).ok()?, Vec::new());
+    file.take(4 * BLOCK_LEN as u64)
+        .read_to_end(&mut start)
+        .ok()?;
+    volume_of(&start)
 }

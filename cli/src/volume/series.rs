@@ -81,7 +81,7 @@ pub(super) fn protect_predecessor(next: &Path) -> anyhow::Result<()> {
         let kept = last.with_extension("earlier.tar");
         fs::rename(&last, &kept).with_context(|| format!("cannot rename {}", last.display()))?;
         crate::output::note(&format!(
-            "the volume is not the one that was exported before, so {} stays until you delete it",
+            "the volume was created again or restored since its last export, so {} stays until you delete it",
             kept.display()
         ));
     }

@@ -251,6 +251,43 @@ class Cluster(unittest.TestCase):
         allot("volume", "export", "/wiki/db", "series", "--keep", 1)
         self.assertEqual(len(list(host.ROOT.glob("series/*/*.tar"))), 3)
 
+        allot("app", "scale", "/wiki/db", 0, "--wait")
+        allot("volume", "import", "/wiki/db", min(host.ROOT.glob("series/*/*.tar")), "--replace")
+        allot("volume", "export", "/wiki/db", "series", "--keep", 1)
+        self.assertEqual(len(list(host.ROOT.glob("series/*/*.tar"))), 4)
+        self.assertIn("is not compressed", allot("volume", "export", "/wiki/db", "wiki.tgz"))
+        allot("volume", "import", "0/wiki_copy", "wiki.tgz", "--to", "two")
+        self.assertIn("archive of another volume, 0/wiki_data", allot("volume", "export", "wiki_copy", "wiki.tgz"))
+
+    def test_a_service_that_starts_first_expects_its_data_and_hears_of_separate_copies(self):
+        file = json.loads((host.ROOT / project("eager")).read_text())
+        file["services"]["db"]["deploy"] = {"update_config": {"order": "start-first"}}
+        allot("app", "import", save("eager.yml", file), "--wait")
+        wait_for_text("/eager/db", "/data/starts", "x\n")
+        self.assertNotIn("separate", allot("app", "scale", "/eager/db", 2, "--dry-run"))
+        with agent("ten", host.ROOT / "ten"):
+            host.wait_until("the note", lambda: "separate, empty copy" in allot("app", "scale", "/eager/db", 2, "--dry-run"))
+        allot("node", "rm", "ten")
+        allot("app", "scale", "/eager/db", 0, "--wait")
+        (host.ROOT / "two/named-volumes/0/eager_data").rename(host.ROOT / "eager")
+        allot("app", "scale", "/eager/db", 1)
+        wait_for_failure("/eager/db", "had this volume's data")
+        allot("app", "rm", "/eager/db", "--wait")
+
+    def test_each_import_runs_a_migration_again_before_the_service_that_awaits_it(self):
+        file = json.loads((host.ROOT / project("moves")).read_text())
+        services = file["services"]
+        services["migrate"] = {"image": image.name("plain"), "command": ["sh", "-c", "sleep 1; echo m >> /data/starts"], "volumes": ["data:/data"]}
+        services["db"]["depends_on"] = {"migrate": {"condition": "service_completed_successfully"}}
+        for starts in ["m\nx\n", "m\nx\nm\n"]:
+            allot("app", "import", save("moves.yml", file), "--wait")
+            wait_for_text("/moves/db", "/data/starts", starts)
+        allot("app", "scale", "/moves/db", 0, "--wait")
+        allot("volume", "rm", "moves_data", "--force")
+        allot("app", "import", "moves.yml", "--wait")
+        wait_for_text("/moves/db", "/data/starts", "m\nx\n")
+        allot("app", "rm", "/moves", "--group", "--wait")
+
     def test_a_service_does_not_start_on_the_mount_point_of_its_disk(self):
         path, away = DATA / "disk", DATA / "away"
         path.mkdir()
@@ -480,6 +517,7 @@ class Cluster(unittest.TestCase):
         ]:
             said = allot("app", "import", file(name, *mounts), "--dry-run")
             self.assertEqual("files of the named volume nest_dir.var__db" in said, has_note, said)
+        self.assertIn("its files, which are in nest_dir.var__db", allot("app", "import", "nest.yml", "--name", "nest2", "--dry-run"))
 
     def test_a_service_goes_to_the_only_agent_that_allows_its_new_path(self):
         allot("app", "import", project("path", f"{DATA}/before"), "--wait")

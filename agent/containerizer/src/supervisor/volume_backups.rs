@@ -8,7 +8,7 @@ use super::volume_seal::{LockedVolume, SealError, seal_path};
 use crate::clock;
 
 /// A file that has the time.
-pub(super) fn record_path(work_dir: &Path, volume: &Path) -> PathBuf {
+fn record_path(work_dir: &Path, volume: &Path) -> PathBuf {
     seal_path(work_dir, volume).with_extension("backup")
 }
 
@@ -28,6 +28,13 @@ pub fn last_backup(work_dir: &Path, volume: &Path) -> Option<u64> {
 pub fn record_backup(work_dir: &Path, volume: &Path) -> io::Result<()> {
     let now = clock::now().as_millis() / 1000;
     fs::write(record_path(work_dir, volume), now.to_string())
+}
+
+pub(super) fn forget_backup(work_dir: &Path, volume: &Path) -> io::Result<()> {
+    match fs::remove_file(record_path(work_dir, volume)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
 }
 
 /// Keeps imports, moves and removals off a complete volume, but not tasks.

@@ -80,13 +80,11 @@ pub(super) fn check_unsealed(work_dir: &Path, volume: &Path) -> Result<(), SealE
 
 /// Deletes the seal of a destroyed volume, and the time of its last backup.
 pub(super) fn delete_seal(work_dir: &Path, volume: &Path) -> io::Result<()> {
-    let backup = super::volume_backups::record_path(work_dir, volume);
-    [backup, seal_path(work_dir, volume)]
-        .iter()
-        .try_for_each(|path| match fs::remove_file(path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            other => other,
-        })
+    super::volume_backups::forget_backup(work_dir, volume)?;
+    match fs::remove_file(seal_path(work_dir, volume)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
 }
 
 pub(super) fn require_complete(work_dir: &Path, volume: &Path) -> Result<(), SealError> {

@@ -13,8 +13,8 @@ use flate2::bufread::MultiGzDecoder;
 use super::destroyed_volumes::DestroyedVolume;
 use super::sandbox::volumes::{LOST_AND_FOUND, ensure_volume, remove};
 use super::volume_archive::{self, ArchivedAttributes};
-use super::volume_owner;
 use super::volume_seal::LockedVolume;
+use super::{volume_backups, volume_owner};
 use crate::spec::volumes::is_mount_root;
 
 /// Where an archive is unpacked. It is inside the volume, which may be a file system of its own.
@@ -99,6 +99,8 @@ impl LockedVolume {
                 )));
             }
         };
+        // The next export must not rotate out the last archive of the replaced files.
+        volume_backups::forget_backup(&self.work_dir, volume)?;
         self.set_aside(&contents(volume)?, seal)?;
         for entry in contents(&staging)? {
             fs::rename(entry.path(), volume.join(entry.file_name()))?;

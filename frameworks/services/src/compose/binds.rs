@@ -115,6 +115,26 @@ fn volume_name(word: &str, project: &Project<'_>) -> String {
     format!("{}_dir.{word}", project.name)
 }
 
+/// The end of the note on a new volume. Under Compose, a renamed project keeps its directory.
+fn rename_advice(bind: &BindMount, project: &Project<'_>) -> String {
+    let (present, word) = (project.present, word(&bind.path, project));
+    let (own, suffix) = (volume_name(&word, project), format!("_dir.{word}"));
+    let known = present
+        .needed_copies
+        .keys()
+        .chain(present.last_copies.keys());
+    let others = BTreeSet::from_iter(known.filter(|it| it.ends_with(&suffix) && **it != own));
+    match Vec::from_iter(others.into_iter().take(3).cloned()).join(" or ") {
+        others if others.is_empty() => {
+            "a project of another name gets another volume for that path, unless it mounts this one as `external`"
+                .to_owned()
+        }
+        others => format!(
+            "if you have renamed the project, it starts without its files, which are in {others}; mount that volume as `external` instead"
+        ),
+    }
+}
+
 /// Names the volumes that stand for other directories of the project, and whose files a mount may
 /// have under Compose: those above or below it, and for a new one those that the file lacks.
 fn note_earlier_volumes(
@@ -240,8 +260,8 @@ pub(super) fn attach(
                             bind.path.display()
                         ),
                         false => format!(
-                            "{subject}, and it has no data on this machine, so it becomes the named volume {name}; \
-                             a project of another name gets another volume for that path, unless it mounts this one as `external`"
+                            "{subject}, and it has no data on this machine, so it becomes the named volume {name}; {}",
+                            rename_advice(&bind, project)
                         ),
                     });
                     let BindMount {

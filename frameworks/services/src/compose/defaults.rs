@@ -84,10 +84,10 @@ pub(super) fn apply(service: &mut ComposeService, project: &Project<'_>, notes: 
             service.name
         ));
     }
-    if project.dialect == Dialect::Swarm || service.is_step() {
+    if project.dialect == Dialect::Swarm || service.is_step() && !service.runs_at_each_import {
         return;
     }
-    if !service.needs_restarts() {
+    if !service.needs_restarts() && !service.is_step() {
         if let Some(check) = service.app.pointer_mut("/healthChecks/0") {
             check["maxConsecutiveFailures"] = 0.into();
         }

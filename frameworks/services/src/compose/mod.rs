@@ -172,8 +172,10 @@ pub(crate) fn convert(
         }
     }
     for step in Vec::from_iter(apps.values().flat_map(|it| it.awaited_steps.clone())) {
-        apps.entry(step)
-            .and_modify(service::ComposeService::make_step);
+        apps.entry(step).and_modify(|it| {
+            it.runs_at_each_import |= !it.is_step();
+            it.make_step();
+        });
     }
     names::link(&mut apps, &notes);
     let mut apps: Vec<service::ComposeService> = apps.into_values().collect();

@@ -52,6 +52,8 @@ pub(super) struct ComposeService {
     pub(super) exposed: Vec<String>,
     /// The apps that must have completed before it starts.
     pub(super) awaited_steps: Vec<String>,
+    /// Whether it is a step only because another service waits for it.
+    pub(super) runs_at_each_import: bool,
     /// Whether the file says when it restarts.
     pub(super) has_restart_key: bool,
 }

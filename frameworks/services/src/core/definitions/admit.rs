@@ -95,6 +95,7 @@ impl ServicesCore {
             self.separation_warning(app),
             self.twin_warning(app),
             self.removal_warning(app),
+            self.new_copies_warning(app),
             self.spare_copies_warning(app),
             self.closed_warning(app),
             self.stale_warning(app),

@@ -22,6 +22,7 @@ use crate::core::ports;
 pub(in crate::core) const SHARED_PATHS: &str = "allot.shared_paths";
 /// The value of [`DATA`] that allows one writer at a time.
 pub(crate) const EXCLUSIVE: &str = "exclusive";
+const CONCURRENT: &str = "concurrent";
 /// The value of [`DATA`] for host paths and named volumes whose contents need not be kept.
 const DISPOSABLE: &str = "disposable";
 pub(in crate::core) const DATA_VALUES: &str = "exclusive or concurrent or disposable";
@@ -257,6 +258,15 @@ impl AppDefinition {
 
     pub(in crate::core) fn is_labelled_exclusive(&self) -> bool {
         self.data_label() == Some(EXCLUSIVE)
+    }
+
+    /// Whether a task fails rather than get an empty directory where the app has written. An import
+    /// is exclusive unless it asks for overlap, whereas Marathon's apps have none of these labels.
+    pub(in crate::core) fn expects_its_data(&self) -> bool {
+        self.is_labelled_exclusive()
+            || self.data_label() == Some(CONCURRENT)
+            || matches!(self.pacing(UPDATE_PREFIX), Ok(Some(it)) if it.starts_first)
+            || matches!(self.canary_plan(), Ok(Some(_)))
     }
 
     /// Whether an old instance ends before its replacement starts, whatever the app's strategy.

@@ -45,7 +45,7 @@ pub(in crate::core) struct DataLocation {
     /// The named volumes that were moved ahead of the app's other data, each with its new agent.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(in crate::core) moved: BTreeMap<String, String>,
-    /// The host paths, and the names of the volumes, to which an exclusive app has written there.
+    /// The host paths, and the names of the volumes, to which an app that expects its data has written there.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     paths: BTreeSet<PathBuf>,
 }
@@ -258,7 +258,7 @@ impl ServicesCore {
         app: &AppDefinition,
         host: &str,
     ) -> Option<BTreeSet<PathBuf>> {
-        if !app.is_labelled_exclusive() {
+        if !app.expects_its_data() {
             return None;
         }
         let record = self.data_records.get(&app.id);

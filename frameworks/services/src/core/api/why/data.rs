@@ -182,6 +182,17 @@ impl ServicesCore {
         })
     }
 
+    pub(in crate::core) fn new_copies_warning(&self, app: &AppDefinition) -> Option<Warning> {
+        self.may_add_copies(app).then(|| Warning {
+            path: app.id.to_string(),
+            message: format!(
+                "has {} on {}, and a new instance on another host starts with a separate, empty copy; to give all the same data, pin the app to one host",
+                list(app.written_sources()),
+                list(self.data_hosts(app))
+            ),
+        })
+    }
+
     pub(in crate::core) fn removal_warning(&self, app: &AppDefinition) -> Option<Warning> {
         let names = self.recreated_volumes(app);
         (!names.is_empty()).then(|| Warning {

@@ -1,4 +1,4 @@
-//! An exclusive app that has run several instances has several copies of its data. The oldest one has
+//! An app that has run several instances has several copies of its data. The oldest one has
 //! what the app had before it was scaled up.
 
 use crate::core::app::AppDefinition;
@@ -34,12 +34,28 @@ impl ServicesCore {
         newest.map(|it| it.id.clone()).collect()
     }
 
-    /// The host of each separate copy of an exclusive app's data.
+    /// Whether the instances that this definition adds may start on hosts that lack the app's data.
+    pub(in crate::core) fn may_add_copies(&self, app: &AppDefinition) -> bool {
+        let n_before = self.apps.get(&app.id).map(|it| it.spec.instances);
+        let hosts = self.data_hosts(app);
+        let mut agents = self.scheduler.plan().agents.values();
+        n_before.is_some_and(|it| it.max(1) < app.instances)
+            && app.expects_its_data()
+            && !app.is_resident()
+            && !app.written_sources().is_empty()
+            && !hosts.is_empty()
+            && !self
+                .new_location(app, app.mounted_sources())
+                .is_restricted()
+            && agents.any(|it| !hosts.contains(&*it.hostname) && !app.excludes_host(&it.hostname))
+    }
+
+    /// The host of each separate copy of the data of an app that expects it.
     pub(in crate::core) fn hosts_of_copies(&self, app: &AppDefinition) -> Vec<String> {
         // Marathon's own persistent volumes keep its order of kills.
         let is_imported =
             (app.persistent_volumes()).any(|(path, _)| path.starts_with(ANONYMOUS_PREFIX));
-        if !(app.is_labelled_exclusive() || is_imported) || app.is_global() {
+        if !(app.expects_its_data() || is_imported) || app.is_global() {
             return Vec::new();
         }
         if app.is_resident() {

@@ -141,7 +141,7 @@ impl ServicesCore {
             |path: &PathBuf| ["/tmp", "/dev/shm"].iter().all(|it| !path.starts_with(it));
         for instance in self
             .instances_of(&app.id)
-            .filter(|it| it.app.is_labelled_exclusive())
+            .filter(|it| it.app.expects_its_data())
         {
             let task = instance.task.as_ref().filter(|it| it.started_at.is_some());
             let here = |it: &&mut DataLocation| task.is_some_and(|task| task.host == it.host);
