@@ -218,6 +218,38 @@ class Commands(Cluster):
         self.write("go.sh", "echo > runs/b/r; sleep 0.1; echo > runs/a/r")
         self.assertEqual(self.sh("mkdir -p runs/a runs/b; allot run -- sh go.sh; ls -t runs")[0], "a\nb\n")
 
+    def doors(self):
+        """A command for each way to run go.sh."""
+        self.write("call.py", """
+            import os, allotment
+            with allotment.Executor() as pool:
+                pool.submit(os.system, "sh go.sh").result()
+            """)
+        return ["allot run -- sh go.sh", "allot job run --wait -- sh go.sh", "allot map sh go.sh ::: 1", "$PYTHON call.py"]
+
+    def test_directories_have_the_order_of_a_local_run(self):
+        scripts = ["echo 1 > r/a/f", "sed -i s/0/1/ r/a/f", "touch r/a", "touch -d @500 r/c", "touch r/b/g; sleep 0.05; touch r/a/g", "touch r/a/g; rm r/a/g"]
+        start = "rm -rf r; n=1000; for it in a b c; do mkdir -p r/$it; echo 0 > r/$it/f; touch -d @$((n += 9)) r/$it; done"
+        for script, command in itertools.product(scripts, self.doors()):
+            self.write("go.sh", script)
+            printed, said = self.sh(f"{start}; sh go.sh; ls -t r | xargs; {start}; {command} >&2; ls -t r | xargs")
+            self.assertEqual((len(set(printed.splitlines())), "come back" in said), (1, False), (script, command, printed, said))
+
+    def test_a_link_to_a_temporary_file_and_a_read_only_directory_have_a_note(self):
+        self.write("go.sh", "d=$(mktemp -d); ln -s /bin/sh a; ln -s $d/o out; mkdir -m 555 fixed")
+        for command in self.doors():
+            said = self.sh(f"{command}; rm -r a out fixed")[1]
+            self.assertEqual((said.count("is a link to"), "out is a link to" in said, "fixed stays writable" in said), (1, True, True), said)
+
+    def test_a_script_hears_of_a_directory_above_an_appended_extension_and_an_extended_attribute(self):
+        self.sh("mkdir ../data; echo '*.bai' > .gitignore; touch a.bam.bai")
+        for script, note in [
+            ("cd ..; ls data/*.tsv", "../data is not sent"), (": os.path.dirname(os.getcwd()), 'data'", "../data is not sent"),
+            (": exists(path + '.bai')", "a.bam.bai is left out"), (": os.setxattr", "extended attributes do not travel"),
+        ]:
+            self.write("go.sh", script)
+            self.assertIn(note, self.sh("allot run -- sh go.sh || true")[1])
+
     def test_the_submission_names_a_rare_omission_among_many_and_none_that_is_sent(self):
         self.write(".gitignore", "*.log\n*.cfg\ndata/\n/c*/\n")
         for name in [*(f"s{n}/v.log" for n in range(30)), *(f"c{n}/v" for n in range(30)), "zz/local.cfg", "data/a.csv", "data/b.csv"]:

@@ -25,7 +25,7 @@ const READ: u8 = 4;
 #[derive(Debug, thiserror::Error)]
 pub enum AccessNote {
     #[error(
-        "the command mentions {0}, but owners, groups and ACLs do not come back; set them here afterwards"
+        "the command mentions {0}, but owners, groups, ACLs and extended attributes do not travel; set them here afterwards"
     )]
     Program(&'static str),
     #[error("a group or an ACL protects {}, but does not travel; if the command copies, moves or compresses such a file, protect the result again", enumerate(.0, NAMED_MAX))]

@@ -15,6 +15,7 @@ use crate::files::is_enclosed;
 /// The start of an archive.
 pub const MAGIC: [u8; 4] = *b"ARS1";
 pub(crate) const REMARK_NAME: &[u8] = b".allot-note";
+const RETIMED: &str = "its new time";
 const REWRITTEN: &str = "it has its earlier contents and time";
 /// A header has two paths and the digests of one file of a project.
 const HEADER_LEN_MAX: u32 = 64 << 10;
@@ -151,8 +152,23 @@ impl ResultHeader {
         }
     }
 
-    pub(crate) fn is_rewritten(&self) -> bool {
-        self.skipped.as_deref() == Some(REWRITTEN)
+    /// The new time of a directory that the command got.
+    pub(crate) fn retimed(path: Vec<u8>, modified_ns: i64) -> Self {
+        Self {
+            path,
+            modified_ns,
+            skipped: Some(RETIMED.to_owned()),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn is_retimed(&self) -> bool {
+        self.skipped.as_deref() == Some(RETIMED)
+    }
+
+    /// Whether it is [`Self::rewritten`] or [`Self::retimed`], and so withholds nothing.
+    pub(crate) fn is_hint(&self) -> bool {
+        self.is_retimed() || self.skipped.as_deref() == Some(REWRITTEN)
     }
 
     pub(crate) fn deletion(path: Vec<u8>, has_note: bool) -> Self {

@@ -101,7 +101,9 @@ impl LiveProject {
             is_shared: is_shared_directory(&snapshot.root),
             notes: Vec::new(),
         };
-        (project.watcher.iter_mut()).for_each(|it| it.has_opened = Some(true));
+        if let Some(watcher) = &mut project.watcher {
+            (watcher.has_opened, watcher.with_new_attributes) = (Some(true), Some(BTreeSet::new()));
+        }
         project.watch(WHOLE);
         project.update();
         project.has_news = !project.log.is_empty();
@@ -130,7 +132,18 @@ impl LiveProject {
     fn take_events(&mut self) {
         let touched = (self.watcher.as_mut())
             .map_or_else(|| vec![PathBuf::new()], DirectoryWatcher::take_touched);
-        for path in touched {
+        // Each delivery sets the times of its directories, and listing those would take quadratic time.
+        let directories =
+            (self.watcher.as_mut()).and_then(|it| it.with_new_attributes.replace(BTreeSet::new()));
+        let has_new_mode = |path: &PathBuf| {
+            let known = self.entries.get(path.as_os_str().as_bytes());
+            let stat = rustix::fs::lstat(self.selection.root.join(path));
+            known.is_none_or(|known| {
+                stat.is_ok_and(|it| (it.st_mode ^ known.version.mode) & 0o777 != 0)
+            })
+        };
+        let directories = Vec::from_iter(directories.into_iter().flatten().filter(has_new_mode));
+        for path in touched.into_iter().chain(directories) {
             if !path.iter().any(|it| omission::is_internal(it.as_bytes())) {
                 self.has_news = true;
                 self.touched.insert(path);

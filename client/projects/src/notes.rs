@@ -57,6 +57,10 @@ pub enum ResultNote {
     NotDeleted(PathBuf),
     #[error("{} stays as another command has changed it; if this one has put its earlier version back, as with `cp -p`, that is not repeated here, so give each command a file of its own", .0.display())]
     NotRestored(PathBuf),
+    #[error("{} is a link to {}, which does not come back; let the command copy that into the project instead", .0.display(), .1.display())]
+    Dangling(PathBuf, PathBuf),
+    #[error("the directory {} stays writable, so that results can arrive in it; run chmod on it afterwards", .0.display())]
+    Writable(PathBuf),
     #[error("{} does not come back ({})", .0.display(), .1)]
     Skipped(PathBuf, String),
     #[error("{0}")]

@@ -50,7 +50,7 @@ pub fn resume(
     checkout.tree().expect_manifest(&manifest);
     let skipped = changes
         .into_iter()
-        .filter(|it| !it.is_rewritten())
+        .filter(|it| !it.is_hint())
         .filter_map(|it| Some((it.path, it.skipped?)));
     let remarks = skipped.map(|(path, text)| match path == archive::REMARK_NAME {
         true => text,

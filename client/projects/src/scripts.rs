@@ -15,9 +15,11 @@ use crate::unsent_mentions;
 /// Programs read these without being told.
 pub(crate) const BUILD_FILES: [&[u8]; 4] = [b"GNUmakefile", b"Makefile", b"Snakefile", b"makefile"];
 /// What these do to a file does not come back.
-const ACCESS_PROGRAMS: [&str; 3] = ["chgrp", "chown", "setfacl"];
+const ACCESS_PROGRAMS: [&str; 7] = [
+    "chgrp", "chown", "getfattr", "getxattr", "setfacl", "setfattr", "setxattr",
+];
 /// With one of these, a program computes the directory above its own.
-const UPWARD_IDIOMS: [&str; 9] = [
+const UPWARD_IDIOMS: [&str; 10] = [
     "\"..\"",
     "'..'",
     "/..",
@@ -25,6 +27,7 @@ const UPWARD_IDIOMS: [&str; 9] = [
     ".parents[",
     "cwd().parent",
     "dirname(dirname(",
+    "dirname(os.getcwd(",
     "dirname(os.path.dirname(",
     "pardir",
 ];
@@ -263,6 +266,15 @@ fn git_note(texts: &[Vec<u8>], selection: &Selection) -> Option<String> {
     })
 }
 
+/// The first names of the paths in a script that starts with `cd ..`, which `project` does not have.
+fn names_after_leaving<'a>(text: &'a [u8], project: &'a Path) -> impl Iterator<Item = &'a Path> {
+    let target = commands(text, "cd").next().map(<[u8]>::trim_ascii_start);
+    let leaves = target.is_some_and(|it| it.split(|it| !is_in_path(it)).next() == Some(b".."));
+    let words = text.split(|it| !is_in_path(it)).filter(move |_| leaves);
+    let names = words.filter_map(|it| files::names(it).next().filter(|it| !it.is_empty()));
+    (names.map(as_path).take(NAMES_MAX)).filter(|it| !is_hidden(it) && !project.join(it).exists())
+}
+
 fn relative(texts: &[Vec<u8>], root: &Path, current: &Path) -> Option<PathBuf> {
     let paths = texts.iter().flat_map(|it| paths_after(it, "../"));
     let changes_directory = texts.iter().any(|it| commands(it, "cd").next().is_some());
@@ -277,6 +289,7 @@ fn relative(texts: &[Vec<u8>], root: &Path, current: &Path) -> Option<PathBuf> {
         Some(Path::new("..").join(PathBuf::from_iter(rest.iter().take(n_up + 1))))
     });
     let computed = names_below(texts, &UPWARD_IDIOMS, current).into_iter();
+    let computed = computed.chain(texts.iter().flat_map(|it| names_after_leaving(it, current)));
     let computed = computed.map(|it| Path::new("..").join(it));
     let is_outside = |it: PathBuf| !it.starts_with(root) && !root.starts_with(it);
     (BTreeSet::from_iter(entries)

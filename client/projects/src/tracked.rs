@@ -17,7 +17,7 @@ use self::listing::{FoundEntry, describe, has_contents, walk};
 use self::writing::{create, reset_mode, set_past_time};
 use crate::archive::ResultHeader;
 use crate::digest::read_chunks;
-use crate::files::{self, FileStamp, ancestors, permissions};
+use crate::files::{self, FileStamp, SECOND_NS, ancestors, permissions};
 use crate::manifest::{Manifest, ManifestEntry, PLACEHOLDER};
 use crate::omission::OmissionCause;
 use crate::selection::is_denied_or_gone;
@@ -262,6 +262,12 @@ impl TrackedTree {
     /// The directory cannot be read.
     pub fn changes(&mut self, root: &File, scopes: &[&[u8]]) -> io::Result<Vec<ResultHeader>> {
         let (mut changes, mut differing) = (Vec::new(), BTreeSet::new());
+        let mut directories = Vec::new();
+        for path in BTreeSet::from_iter(scopes.iter().map(|it| files::split(it).0)) {
+            let stamp = (path != WHOLE)
+                .then(|| FileStamp::of(&files::open_directory(root, path).ok()?).ok());
+            directories.extend(stamp.flatten().map(|it| (path.to_owned(), it)));
+        }
         self.expire();
         self.n_listings += 1;
         for scope in scopes {
@@ -270,10 +276,15 @@ impl TrackedTree {
                 if let Some(entry) = &mut entry {
                     entry.listing = self.n_listings;
                     if entry.is_untouched(found) && !found.is_closed_directory() {
+                        if found.stamp.kind().is_dir()
+                            && found.stamp.modified_ns != entry.version.modified_ns
+                        {
+                            directories.push((found.path.to_owned(), found.stamp));
+                        }
                         let mode = entry.version.mode_in_copy();
                         if found.is_directory_without_mode(mode) {
                             add_scope(&mut differing, found.path);
-                            if (found.stamp.mode ^ mode) & 0o077 != 0 {
+                            if (found.stamp.mode ^ mode) & 0o277 != 0 {
                                 changes.extend(describe(found, Some(entry))?);
                             }
                         }
@@ -303,9 +314,35 @@ impl TrackedTree {
                 add_scope(&mut differing, path);
             }
         }
+        for (path, stamp) in directories {
+            if let Some(change) = self.new_time(&path, stamp) {
+                self.retimed.insert(path);
+                changes.push(change);
+            }
+        }
         (self.differing, self.knows_differing) = (differing, true);
         changes.sort_by(ResultHeader::delivery_order);
         Ok(changes)
+    }
+
+    /// The change of a directory that has this stamp, if its time is not the expected one.
+    fn new_time(&self, path: &[u8], stamp: FileStamp) -> Option<ResultHeader> {
+        let expected = self
+            .version(path)
+            .filter(|it| it.kind().is_dir())?
+            .modified_ns;
+        // Some file systems round a time down.
+        let is_kept = (0..2 * SECOND_NS).contains(&expected.saturating_sub(stamp.modified_ns));
+        (expected != 0 && !is_kept && stamp.kind().is_dir())
+            .then(|| ResultHeader::retimed(path.to_owned(), stamp.modified_ns))
+    }
+
+    fn take_time(&mut self, directory: &[u8], modified_ns: i64) {
+        if let Some(entry) =
+            (self.entries.get_mut(directory)).filter(|it| it.version.kind().is_dir())
+        {
+            entry.version.modified_ns = modified_ns;
+        }
     }
 
     /// Expects nothing at or below a path.
@@ -353,6 +390,7 @@ impl TrackedTree {
         }
         self.forget(path);
         if version.mode == 0 {
+            self.take_time(directory, FileStamp::of(&parent)?.modified_ns);
             return Ok(());
         }
         let mut written = None;
@@ -371,6 +409,11 @@ impl TrackedTree {
         if let Some((contents, stamp)) = written.zip(stamp) {
             (version.contents, version.len) = (Some(contents), stamp.len);
         }
+        // The times that this change gives directories are not a command's.
+        if let Some(stamp) = stamp.filter(|it| it.kind().is_dir()) {
+            version.modified_ns = stamp.modified_ns;
+        }
+        self.take_time(directory, FileStamp::of(&parent)?.modified_ns);
         self.insert(path.to_owned(), version, stamp);
         Ok(())
     }
@@ -503,11 +546,15 @@ impl TrackedTree {
     /// # Errors
     /// The file cannot be read.
     pub fn accept(&mut self, root: &File, change: &ResultHeader) -> io::Result<()> {
-        if change.is_rewritten() {
+        if change.is_hint() {
+            if change.is_retimed() {
+                self.take_time(&change.path, change.modified_ns);
+            }
             return Ok(());
         }
         let mut version = FileVersion {
             mode: change.mode,
+            modified_ns: change.modified_ns,
             contents: Some(change.target.clone()),
             ..FileVersion::default()
         };

@@ -38,7 +38,14 @@ fn patterns<'a>(line: &'a [u8], current: &'a str) -> impl Iterator<Item = String
             .iter()
             .find_map(|it| word.strip_prefix(it))
             .unwrap_or(word);
-        let pattern = any_value_of_variables(&word.replace("${", "{").replace('{', "${"))?;
+        let mut pattern = any_value_of_variables(&word.replace("${", "{").replace('{', "${"))?;
+        // A program appends an extension to a name, as in `path + ".bai"`.
+        let code = before
+            .strip_suffix(b"\"")
+            .or_else(|| before.strip_suffix(b"'"));
+        if word.starts_with('.') && code.is_some_and(|it| it.trim_ascii_end().ends_with(b"+")) {
+            pattern.insert(0, '*');
+        }
         let is_name = pattern.contains('/')
             || pattern.contains('.') && pattern.ends_with(char::is_alphanumeric);
         let is_odd =

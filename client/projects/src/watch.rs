@@ -19,6 +19,8 @@ pub struct DirectoryWatcher {
     directories: BTreeMap<i32, PathBuf>,
     /// Whether a file may have been opened, if that is of interest.
     pub has_opened: Option<bool>,
+    /// If it is set, it gets the directories whose own attributes have changed, instead of the touched paths.
+    pub(crate) with_new_attributes: Option<BTreeSet<PathBuf>>,
 }
 
 impl DirectoryWatcher {
@@ -28,6 +30,7 @@ impl DirectoryWatcher {
             inotify: inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok()?,
             directories: BTreeMap::new(),
             has_opened: None,
+            with_new_attributes: None,
         })
     }
 
@@ -76,7 +79,12 @@ impl DirectoryWatcher {
                 .cloned()
                 .unwrap_or_default();
             path.extend(event.file_name().map(|it| OsStr::from_bytes(it.to_bytes())));
-            touched.insert(path);
+            let is_attribute = event
+                .events()
+                .contains(ReadFlags::ATTRIB | ReadFlags::ISDIR);
+            (self.with_new_attributes.as_mut().filter(|_| is_attribute))
+                .unwrap_or(&mut touched)
+                .insert(path);
             if event.events().contains(ReadFlags::IGNORED) {
                 self.directories.remove(&event.wd());
             }

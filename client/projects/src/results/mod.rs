@@ -2,12 +2,15 @@
 //!
 //! `placement` gives a result the name of the version that its command got, or of an earlier result.
 //! Otherwise both versions stay, and `displaced` says why. `removal` keeps what loses its name, and
-//! `attributes` sets modes and times. `edits` finds the inputs that are newer than they look.
+//! `attributes` and `directory_times` set modes and times. `edits` finds the inputs that are newer
+//! than they look, and `links` the links whose targets have stayed on the agent.
 //! Repeating a delivery changes nothing.
 
 mod attributes;
+mod directory_times;
 mod displaced;
 mod edits;
+mod links;
 mod placement;
 mod removal;
 
@@ -74,13 +77,16 @@ pub struct ResultDelivery<'a> {
     changed: BTreeSet<Vec<u8>>,
     /// The journals that have arrived (true), or that stay although the command has deleted them.
     journals: BTreeMap<Vec<u8>, bool>,
-    /// The new directories, which get the times that they had for the command after their entries.
+    /// The new and the touched directories, which get the command's times after their entries.
     directory_times: Vec<(Vec<u8>, i64)>,
-    /// For each directory with new files, the time of the newest, unless it was changed later.
+    /// For each directory with results, the time that it gets if the command has not reported one.
     parent_times: BTreeMap<Vec<u8>, i64>,
     /// The time of the newest file.
     written_ns: i64,
     has_noted_link: bool,
+    has_noted_mode: bool,
+    /// The new links that lead out of the project, with their targets.
+    outward_links: Vec<(Vec<u8>, Vec<u8>)>,
     /// Why the current file could not take the name of a version that must be kept.
     unkept: Option<io::Error>,
     report: ResultReport,
@@ -126,6 +132,8 @@ impl ResultDirectory {
             parent_times: BTreeMap::new(),
             written_ns: 0,
             has_noted_link: false,
+            has_noted_mode: false,
+            outward_links: Vec::new(),
             report: ResultReport::default(),
         }
     }
@@ -205,14 +213,8 @@ impl ResultDelivery<'_> {
             self.report
                 .note(ResultNote::Edited(as_path(&path).to_owned()));
         }
-        // A new directory has a time of its own.
-        let mut times = std::mem::take(&mut self.parent_times);
-        times.extend(self.directory_times.drain(..));
-        for (path, modified_ns) in &times {
-            let _of_another_user = self
-                .open_existing(path)
-                .and_then(|it| attributes::set_time(&it, *modified_ns));
-        }
+        self.set_directory_times();
+        self.note_dangling_link();
         for path in self.changed.iter().filter(|_| self.directory.is_durable) {
             // Not every network file system can sync a directory, and the files are synced.
             let _ = self.open_existing(path).and_then(|it| it.sync_all());
@@ -228,7 +230,11 @@ impl ResultDelivery<'_> {
             as_path(&header.path).to_owned(),
             FileType::from_raw_mode(header.mode),
         );
-        if header.is_rewritten() {
+        if header.is_retimed() {
+            self.retime_directory(header);
+            return Ok(());
+        }
+        if header.is_hint() {
             if self.is_changed_by_another(header) {
                 self.report.note(ResultNote::NotRestored(path));
             }
@@ -273,19 +279,7 @@ impl ResultDelivery<'_> {
         let (parent, name) = files::split(&header.path);
         let (directory, directory_path) =
             self.enter((parent, n_expected_directories(header)), guarded, 0o777)?;
-        if !directory_path.is_empty() && header.modified_ns > 0 && !self.directory.shares_results {
-            // Its time must differ from before, because Git and Python cache listings by it.
-            let earliest = match self.parent_times.get(&directory_path) {
-                Some(known) => *known,
-                None if self.changed.contains(&directory_path) => 0,
-                None => FileStamp::of(&directory)?.modified_ns + 1,
-            };
-            let time = (header
-                .modified_ns
-                .max(self.origin.submitted_ns.cast_signed()))
-            .max(earliest);
-            self.parent_times.insert(directory_path.clone(), time);
-        }
+        self.plan_parent_time((&directory, &directory_path), header)?;
         let draft = self.draft.clone();
         let remove_draft = || rustix::fs::unlinkat(&directory, &*draft, AtFlags::empty());
         let has_journal = self.has_stale_journal(&directory, &header.path);
@@ -340,6 +334,9 @@ impl ResultDelivery<'_> {
             };
             self.report.note(displaced.note());
         }
+        if kind.is_symlink() {
+            self.check_link_later(&placed, &header.target);
+        }
         // A package manager may link thousands of files.
         if header.is_linked && !std::mem::replace(&mut self.has_noted_link, true) {
             let path = as_path(&placed).to_owned();
@@ -357,6 +354,10 @@ impl ResultDelivery<'_> {
     }
 
     fn add_directory(&mut self, header: &ResultHeader, guarded: Option<usize>) -> io::Result<()> {
+        if header.mode & 0o200 == 0 && !std::mem::replace(&mut self.has_noted_mode, true) {
+            let path = as_path(&header.path).to_owned();
+            self.report.note(ResultNote::Writable(path));
+        }
         if header.base_mode.is_none() {
             // The command has not seen the user's directory of this name, which keeps its mode.
             let is_new = self.open_existing(&header.path).is_err();
