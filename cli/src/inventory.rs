@@ -52,7 +52,16 @@ pub(crate) struct DestroyedVolume {
 }
 
 /// The claims of each framework, after its name and URL.
-type FrameworkClaims = Vec<(String, String, VolumeClaims)>;
+type FrameworkClaims = Vec<(String, String, ClaimsReply)>;
+
+#[derive(serde::Deserialize)]
+struct ClaimsReply {
+    #[serde(flatten)]
+    all: VolumeClaims,
+    /// The host names of their agents, which *services* remembers after those have left.
+    #[serde(default)]
+    hosts: BTreeMap<String, String>,
+}
 
 async fn claims(
     ctx: &CliContext,
@@ -69,7 +78,7 @@ async fn claims(
         .into_iter()
         .flatten()
         .map(|(framework, mut response)| {
-            response.claims.retain(&is_wanted);
+            response.all.claims.retain(&is_wanted);
             (framework.name, framework.url, response)
         });
     Ok(all.collect())
@@ -78,7 +87,7 @@ async fn claims(
 async fn claims_of(
     framework: FrameworkEndpoint,
     limit: Duration,
-) -> Option<(FrameworkEndpoint, VolumeClaims)> {
+) -> Option<(FrameworkEndpoint, ClaimsReply)> {
     let url = format!("{}{PATH}", framework.url);
     let request = http::request(PeerComponent::Framework, Method::GET, &url, None);
     let reply = timeout(limit, request).await.ok()?;
@@ -145,7 +154,7 @@ impl VolumeInventory {
         let claimed = BTreeSet::from_iter(
             claims
                 .iter()
-                .flat_map(|it| &it.2.claims)
+                .flat_map(|it| &it.2.all.claims)
                 .map(|it| &it.agent),
         );
         let mut agents = Vec::new();
@@ -194,7 +203,19 @@ impl VolumeInventory {
         let listings = listings
             .into_iter()
             .map(|it| Ok::<_, anyhow::Error>(it?.volumes));
-        let (volumes, warnings) = volume::join(&agents, listings.collect(), claims);
+        let mut hosts = BTreeMap::from_iter(claims.iter().flat_map(|it| it.2.hosts.clone()));
+        // A machine that has returned as a new agent must be told from its earlier one.
+        let present = BTreeSet::from_iter(agents.iter().flat_map(|it| [&it.id, &it.hostname]));
+        hosts.retain(|id, host| !present.contains(id) && !present.contains(&*host));
+        let claims = claims
+            .into_iter()
+            .map(|(name, url, reply)| (name, url, reply.all));
+        let (mut volumes, warnings) = volume::join(&agents, listings.collect(), claims);
+        for volume in &mut volumes {
+            if let Some(host) = hosts.get(&volume.agent_id) {
+                volume.node.clone_from(host);
+            }
+        }
         Self {
             volumes,
             warnings,
@@ -272,7 +293,7 @@ impl VolumeInventory {
                 a.id, a.node, b.node
             ))),
             [a, b, ..] => Err(CliError::Usage(format!(
-                "{requested:?} matches {} volumes, such as {} on {} and {} on {}; use the id, or export them to a directory",
+                "{requested:?} matches {} volumes, such as {} on {} and {} on {}; use the id",
                 found.len(),
                 a.id,
                 a.node,

@@ -23,18 +23,23 @@ use super::{AgentCore, AgentTaskKey};
 pub(crate) enum VolumeKey {
     /// By its directory, as [`volume_directory`] gives it.
     Persistent(String),
-    /// By its name alone, because the core does not know the uids of host users.
+    /// By its name alone, because the core does not know the uids of host users. The edge puts the
+    /// uid first where it can tell.
     Named(String),
     /// `DRIVER/NAME`.
     External(String),
 }
 
+/// The id of a task or a custom executor, with the pid of its init once that runs.
+pub(crate) type VolumeHolder = (String, Option<i32>);
+
 /// An agent's disks and their use.
 #[derive(Debug)]
 pub(crate) struct VolumeHolders {
     pub(crate) disks: Resources,
-    /// The ids of tasks and custom executors, each with the pid of its init once that runs.
-    pub(crate) by_volume: BTreeMap<VolumeKey, BTreeSet<(String, Option<i32>)>>,
+    pub(crate) by_volume: BTreeMap<VolumeKey, BTreeSet<VolumeHolder>>,
+    /// The host users of those that have a container's plan.
+    pub(crate) host_users: BTreeMap<VolumeHolder, String>,
 }
 
 fn writer_label(task: &mesos::TaskInfo) -> Option<&str> {
@@ -119,8 +124,10 @@ impl AgentCore {
 
     pub(crate) fn volume_holders(&self) -> VolumeHolders {
         let mut by_volume: BTreeMap<VolumeKey, BTreeSet<_>> = BTreeMap::new();
-        let mut hold = |key, id: &str, init: Option<i32>| {
+        let mut host_users = BTreeMap::new();
+        let mut hold = |key, id: &str, init: Option<i32>, user: &Option<String>| {
             let holder = (id.to_owned(), init.filter(|pid| *pid > 0));
+            host_users.extend(user.clone().map(|it| (holder.clone(), it)));
             by_volume.entry(key).or_default().insert(holder)
         };
         // Named and external volumes are not resources, so only a container's plan shows them.
@@ -142,12 +149,13 @@ impl AgentCore {
                     )
                     .ok()
                 });
+            let user = planned.as_ref().and_then(|it| it.user.clone());
             for key in self
                 .volumes_held_by(task)
                 .into_iter()
                 .chain(named_and_external_volume_keys(planned))
             {
-                hold(key, id.as_str(), task.pid());
+                hold(key, id.as_str(), task.pid(), &user);
             }
         }
         for (executor, custom) in self.custom_executors() {
@@ -170,10 +178,11 @@ impl AgentCore {
                     )
                     .ok()
                 });
+            let user = planned.as_ref().and_then(|it| it.user.clone());
             for key in persistent_volume_keys(&executor.resources)
                 .chain(named_and_external_volume_keys(planned))
             {
-                hold(key, executor.id.as_str(), custom.init);
+                hold(key, executor.id.as_str(), custom.init, &user);
             }
         }
         VolumeHolders {
@@ -182,6 +191,7 @@ impl AgentCore {
                 .resources
                 .filter(|name, _| *name == ResourceName::DISK),
             by_volume,
+            host_users,
         }
     }
 }

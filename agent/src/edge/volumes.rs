@@ -4,12 +4,13 @@ mod chunks;
 mod listing;
 mod snapshots;
 
+use std::collections::BTreeMap;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_containerizer::internal::{DestroyedVolume, record_backup};
+use allotment_containerizer::internal::{DestroyedVolume, host_uid, record_backup};
 use allotment_containerizer::supervisor::named_volumes;
 use allotment_containerizer::supervisor::sandbox::destroy_volume;
 use allotment_containerizer::supervisor::volume_adoption::adopter;
@@ -80,6 +81,43 @@ fn locate(work_dir: &Path, volume: &VolumeRef) -> Option<(VolumeKey, PathBuf)> {
     }
 }
 
+/// The keys under which tasks may hold the volume in this directory.
+fn keys_of(key: &VolumeKey, directory: &Path) -> Vec<VolumeKey> {
+    let with_uid = match (key, directory.parent().and_then(Path::file_name)) {
+        (VolumeKey::Named(name), Some(uid)) => {
+            Some(VolumeKey::Named(format!("{}/{name}", uid.display())))
+        }
+        _ => None,
+    };
+    with_uid.into_iter().chain([key.clone()]).collect()
+}
+
+impl VolumeSettings {
+    /// Two teams may have volumes of one name. A task whose own is unknown holds both. Blocks.
+    fn with_uids(&self, mut holders: VolumeHolders) -> VolumeHolders {
+        let mut uids = BTreeMap::new();
+        for (key, all) in std::mem::take(&mut holders.by_volume) {
+            for holder in all {
+                let own = match (&key, holders.host_users.get(&holder)) {
+                    (VolumeKey::Named(name), Some(user)) => {
+                        let uid = uids
+                            .entry(user)
+                            .or_insert_with(|| host_uid(user, self.switch_user));
+                        uid.map(|uid| format!("{uid}/{name}"))
+                    }
+                    _ => None,
+                };
+                let own = own.filter(|id| {
+                    named_volumes::locate(&self.work_dir, id).is_some_and(|it| it.0.is_dir())
+                });
+                let key = own.map_or_else(|| key.clone(), VolumeKey::Named);
+                holders.by_volume.entry(key).or_default().insert(holder);
+            }
+        }
+        holders
+    }
+}
+
 fn exists(
     volume: &VolumeRef,
     key: &VolumeKey,
@@ -142,7 +180,8 @@ impl VolumeService {
                     .extend(users);
             }
         }
-        Ok(holders)
+        let settings = Arc::clone(&self.settings);
+        blocking(move || Ok(settings.with_uids(holders))).await
     }
 
     fn locate(&self, volume: &VolumeRef) -> Result<(VolumeKey, PathBuf), Status> {
@@ -158,10 +197,14 @@ impl VolumeService {
     async fn lock(&self, volume: &VolumeRef) -> Result<(LockedVolume, bool), Status> {
         let (id, work_dir) = (volume.id(), self.settings.work_dir.clone());
         let (key, directory) = self.locate(volume)?;
+        let keys = keys_of(&key, &directory);
         let locked =
             blocking(move || LockedVolume::lock(work_dir, directory).map_err(seal_status)).await?;
         let holders = self.holders().await?;
-        if let Some((holder, _)) = holders.by_volume.get(&key).and_then(|all| all.first()) {
+        if let Some((holder, _)) = keys
+            .iter()
+            .find_map(|it| holders.by_volume.get(it)?.first())
+        {
             return Err(Status::failed_precondition(format!(
                 "task {holder} uses the volume {id}; scale its owner to 0, or drain the node"
             )));

@@ -52,14 +52,19 @@ pub(super) async fn import(
     replace: bool,
     to: Option<&str>,
 ) -> anyhow::Result<()> {
-    let source = OnceCell::new();
-    let chunks = read(file)?.inspect_ok(|it| _ = source.get_or_init(|| label::volume_of(it)));
+    let start = OnceCell::new();
+    let chunks = read(file)?.inspect_ok(|it| _ = start.get_or_init(|| label::unpacked_start(it)));
     let chunks = chunks.boxed_local();
     let note_source = |id: &str| {
-        if let Some(Some(source)) = source.get().filter(|it| it.as_deref() != Some(id)) {
-            output::note(&format!(
+        let start = start.get().map_or(&[][..], Vec::as_slice);
+        match (label::volume_of(start), label::top_directory(start)) {
+            (Some(source), _) if source != id => output::note(&format!(
                 "the archive was exported from another volume, {source}"
-            ));
+            )),
+            (None, Some(top)) => output::note(&format!(
+                "the archive starts with {top}, which is now a directory in the volume; if it stands for the volume itself, import one made with `tar c -C DIRECTORY .`"
+            )),
+            _ => {}
         }
     };
     let all = VolumeInventory::gather(ctx, None, false).await?;
@@ -70,6 +75,11 @@ pub(super) async fn import(
         imported.with_context(|| format!("cannot import {} on {}", volume.id, volume.node))?;
         note_source(&volume.id);
         note_replaced(replace);
+        if replace && volume.kind == ListedVolumeKind::Named && !volume.claims.is_empty() {
+            output::note(
+                "scaling up runs no migration step on these files; importing the Compose file again does",
+            );
+        }
         return report(ctx, "imported", &[&volume.id], &volume.node);
     };
     let node = all.node(to).await?;
@@ -84,10 +94,22 @@ pub(super) async fn import(
         note_other_team(ctx, &selector.volume).await;
         data
     } else {
+        if let (Err(CliError::NotFound(message)), false) =
+            (all.select_all(selector), selector.volume.contains('/'))
+        {
+            let (name, uid) = (
+                &selector.volume,
+                team_of(ctx, &selector.volume).await.map_or(0, |it| it.1),
+            );
+            let advice =
+                format!("to create it, put the uid of its host user first, as in {uid}/{name}");
+            return Err(CliError::NotFound(format!("{message}; {advice}")).into());
+        }
         recreate(ctx, (&all, selector), &node, replace, chunks).await?
     };
     note_source(data.id());
     note_replaced(replace);
+    note_split(&all, data.id(), &node.agent.id);
     report(ctx, "imported", &[data.id()], &node.agent.hostname)
 }
 
@@ -125,23 +147,66 @@ async fn note_other_copies(
     Ok(())
 }
 
-/// The name of a team's Compose volume starts with the team, but only its uid decides who gets it.
-async fn note_other_team(ctx: &CliContext, id: &str) {
-    let (uid, name) = id.split_once('/').unwrap_or_default();
-    let access = allotment_operator::access::list(ctx)
-        .await
-        .unwrap_or_default();
+/// Says that the owner of a restored volume has another one on a different node.
+fn note_split(all: &VolumeInventory, id: &str, agent: &str) {
+    let owners = |it: &ListedVolume| {
+        Vec::from_iter(
+            it.owner
+                .iter()
+                .flat_map(|it| it.split(", "))
+                .map(str::to_owned),
+        )
+    };
+    let own = Vec::from_iter(
+        (all.volumes.iter())
+            .filter(|it| it.id == id && !it.claims.is_empty())
+            .flat_map(owners),
+    );
+    let has_copy_here = |other: &ListedVolume| {
+        all.volumes
+            .iter()
+            .any(|it| it.id == other.id && it.agent_id == agent && !it.claims.is_empty())
+    };
+    let elsewhere = all.volumes.iter().find(|it| {
+        it.id != id
+            && it.kind == ListedVolumeKind::Named
+            && it.data.is_some()
+            && !has_copy_here(it)
+            && owners(it).iter().any(|it| own.contains(it))
+    });
+    if let Some(other) = elsewhere {
+        output::note(&format!(
+            "its app also needs {}, which is on {}; bring both to one node with `allot volume move`",
+            other.id, other.node
+        ));
+    }
+}
+
+/// The team with which the name of a Compose volume starts, and its uid.
+async fn team_of(ctx: &CliContext, name: &str) -> Option<(String, u32)> {
+    let access = allotment_operator::access::list(ctx).await.ok()?;
     let is_of = |team: &&String| {
         name.strip_prefix(*team)
             .is_some_and(|it| it.starts_with(['-', '_']))
     };
-    if let Some(team) = access.teams.iter().filter(is_of).max_by_key(|it| it.len())
-        && let Ok(Some(account)) = accounts::by_name(&teams::account(team))
-        && account.uid.to_string() != uid
+    let team = access
+        .teams
+        .iter()
+        .filter(is_of)
+        .max_by_key(|it| it.len())?;
+    let account = accounts::by_name(&teams::account(team)).ok()??;
+    Some((team.clone(), account.uid))
+}
+
+/// Only a volume's uid decides who gets it.
+async fn note_other_team(ctx: &CliContext, id: &str) {
+    let (uid, name) = id.split_once('/').unwrap_or_default();
+    if let Some((team, own)) = team_of(ctx, name)
+        .await
+        .filter(|it| it.1.to_string() != uid)
     {
         output::note(&format!(
-            "the apps of team {team} do not get {id}; for them, import it as {}/{name}",
-            account.uid
+            "the apps of team {team} do not get {id}; for them, import it as {own}/{name}"
         ));
     }
 }

@@ -13,9 +13,9 @@ use serde_json::json;
 use super::hooks::ExportHooks;
 use super::{VolumeSelector, label, offline, series};
 use crate::context::CliContext;
-use crate::exit::usage;
+use crate::exit::{CliError, usage};
 use crate::inventory::node::AgentVolumeClient;
-use crate::inventory::{ListedVolume, ListedVolumeKind, VolumeInventory};
+use crate::inventory::{ListedVolume, ListedVolumeKind, ListedVolumeState, VolumeInventory};
 use crate::{components, files, output, repetition, signals};
 
 #[derive(Debug, clap::Args)]
@@ -177,7 +177,14 @@ async fn to_file(
 ) -> anyhow::Result<()> {
     let out = ArchiveOutput::open(file)?;
     let all = VolumeInventory::gather(ctx, None, false).await?;
-    let volume = all.select_with_destroyed(selector)?;
+    let volume = all
+        .select_with_destroyed(selector)
+        .map_err(|error| match error {
+            CliError::Usage(text) if text.ends_with("use the id") => CliError::Usage(format!(
+                "{text}, or a directory with a slash at its end, which gets them all"
+            )),
+            other => other,
+        })?;
     if let Some(other) = all
         .volumes
         .iter()
@@ -240,6 +247,14 @@ async fn to_directory(
         .take(n_failures)
         .for_each(|it| output::print_error(it));
     if selector.is_none() {
+        for lost in all.volumes.iter().filter(|it| {
+            it.state == ListedVolumeState::Missing && !crate::inventory::needs_backup(it)
+        }) {
+            output::note(&format!(
+                "the last used copy of {} is not exported, because its node {} has left",
+                lost.id, lost.node
+            ));
+        }
         for name in crate::inventory::unexported_data(ctx)
             .await
             .unwrap_or_default()
@@ -317,7 +332,7 @@ async fn to_directory(
     }
     ensure!(
         n_failures == 0,
-        "not all volumes were exported; their earlier archives stay"
+        "some volumes were not exported; the earlier archives of those stay"
     );
     Ok(())
 }

@@ -1,12 +1,14 @@
-//! The comment at the start of an archive that names its volume. Other programs ignore it.
+//! The start of an archive, with the comment that names its volume. Other programs ignore that.
 
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
+use flate2::read::GzDecoder;
 use tar::{EntryType, Header, PaxExtensions};
 
 const BLOCK_LEN: usize = 512;
+const START_LEN: usize = 8 * BLOCK_LEN;
 const PREFIX: &str = "allot volume ";
 
 /// A global pax header, as `git archive` writes one.
@@ -35,11 +37,30 @@ pub(super) fn volume_of(start: &[u8]) -> Option<String> {
         .map(str::to_owned)
 }
 
+/// The first blocks of the tar or tar.gz archive that has this start.
+pub(super) fn unpacked_start(start: &[u8]) -> Vec<u8> {
+    let mut unpacked = Vec::new();
+    let _may_be_cut_or_plain = GzDecoder::new(start)
+        .take(START_LEN as u64)
+        .read_to_end(&mut unpacked);
+    match unpacked.is_empty() {
+        true => start[..start.len().min(START_LEN)].to_vec(),
+        false => unpacked,
+    }
+}
+
+/// The first entry, if it is a directory below the top. Docker's manual makes such archives.
+pub(super) fn top_directory(start: &[u8]) -> Option<String> {
+    let mut archive = tar::Archive::new(start);
+    let first = archive.entries().ok()?.next()?.ok()?;
+    let path = first.path().ok()?;
+    (first.header().entry_type().is_dir() && path.file_name().is_some())
+        .then(|| path.display().to_string())
+}
+
 /// The volume of the archive at this path, if there is one.
 pub(super) fn volume_in(path: &Path) -> Option<String> {
     let (file, mut start) = (File::open(path).ok()?, Vec::new());
-    file.take(4 * BLOCK_LEN as u64)
-        .read_to_end(&mut start)
-        .ok()?;
+    file.take(START_LEN as u64).read_to_end(&mut start).ok()?;
     volume_of(&start)
 }

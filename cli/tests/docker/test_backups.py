@@ -203,7 +203,7 @@ class Cluster(unittest.TestCase):
             allot("volume", "export", "/blog/db", "blog.tar", "--no-freeze", "--before", "echo saved | tee -a /data/starts")
             allot("app", "scale", "/blog/db", 0, "--wait")
         allot("node", "rm", "three")
-        host.wait_until("the loss", lambda: any(it["state"] == "missing" for it in volumes()))
+        host.wait_until("the loss", lambda: any((it["state"], it["node"]) == ("missing", "three") for it in volumes()))
         allot("app", "scale", "/blog/db", 1)
         self.assertNotIn("another volume", allot("volume", "import", "/blog/db", "blog.tar", "--to", "two"))
         wait_for_text("/blog/db", "/data/starts", "x\nx\nsaved\nx\n")
@@ -273,6 +273,44 @@ class Cluster(unittest.TestCase):
         allot("app", "scale", "/eager/db", 1)
         wait_for_failure("/eager/db", "had this volume's data")
         allot("app", "rm", "/eager/db", "--wait")
+
+    def test_a_pinned_service_keeps_its_images_volume_and_holds_no_volume_of_another_user(self):
+        file = json.loads((host.ROOT / project("pin", "data", "volume")).read_text())
+        file["services"]["db"] |= {"volumes": ["data:/other"], "deploy": {"placement": {"constraints": ["node.hostname == two"]}}}
+        allot("app", "import", save("pin.yml", file), "--wait")
+        wait_for_text("/pin/db", "/data/starts", "x\n")
+        allot("app", "restart", "/pin/db", "--wait")
+        wait_for_text("/pin/db", "/data/starts", "x\nx\n")
+        (host.ROOT / "docker/data").mkdir(parents=True)
+        for words, has_note in [(["data"], True), (["-z", "data"], True), (["."], False)]:
+            host.run("tar", "-cf", f"{host.ROOT}/docker.tar", "-C", f"{host.ROOT}/docker", *words)
+            self.assertEqual("starts with data" in allot("volume", "import", "7/pin_data", "docker.tar", "--to", "two", "--replace"), has_note)
+        self.assertEqual([it["id"] for it in volumes() if it["tasks"] and it["id"].endswith("/pin_data")], ["0/pin_data"])
+        self.assertIn("uses the volume", attempt("volume", "import", "0/pin_data", "docker.tar", "--replace")[1])
+        self.assertIn("as in 0/unknown", attempt("volume", "import", "unknown", "docker.tar", "--to", "two")[1])
+        allot("volume", "rm", "7/pin_data")
+        allot("app", "rm", "/pin/db", "--wait")
+
+    def test_volumes_that_are_restored_to_different_nodes_are_named(self):
+        file = json.loads((host.ROOT / project("split")).read_text())
+        file["services"]["db"]["volumes"].append("logs:/logs")
+        file["volumes"]["logs"] = {}
+        with agent("gone", host.ROOT / "gone"):
+            allot("node", "deactivate", "two")
+            allot("app", "import", save("split.yml", file), "--wait")
+            allot("node", "activate", "two")
+            allot("volume", "export", "split_data", "split.tar")
+            allot("app", "scale", "/split/db", 0, "--wait")
+        allot("node", "rm", "gone")
+        with agent("apart", host.ROOT / "apart"):
+            self.assertNotIn("also needs", allot("volume", "import", "split_logs", "split.tar", "--to", "two"))
+            self.assertIn("also needs 0/split_logs, which is on two", allot("volume", "import", "split_data", "split.tar", "--to", "apart"))
+            allot("app", "scale", "/split/db", 1)
+            wait_for_failure("/split/db", "split_data.*split_logs were moved to different nodes")
+            allot("volume", "move", "split_data", "--to", "two")
+            wait_for_text("/split/db", "/data/starts", "x\nx\n")
+        allot("node", "rm", "apart")
+        allot("app", "rm", "/split/db", "--wait")
 
     def test_each_import_runs_a_migration_again_before_the_service_that_awaits_it(self):
         file = json.loads((host.ROOT / project("moves")).read_text())

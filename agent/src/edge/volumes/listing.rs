@@ -68,10 +68,13 @@ impl VolumeSettings {
             response.disks = resources_to_wire(&disks, None);
         }
         for volume in volumes {
-            let mut key = VolumeKey::External(volume.external().to_owned());
+            let mut keys = vec![VolumeKey::External(volume.external().to_owned())];
             let mut status = VolumeStatus::default();
             if let Some((local, directory)) = locate(&self.work_dir, &volume) {
-                (key, status) = (local, self.status_of(&directory, measure)?);
+                (keys, status) = (
+                    super::keys_of(&local, &directory),
+                    self.status_of(&directory, measure)?,
+                );
                 response
                     .backups
                     .extend(last_backup(&self.work_dir, &directory).map(|finished_at| {
@@ -80,10 +83,8 @@ impl VolumeSettings {
                     }));
             }
             status.holders.extend(
-                holders
-                    .by_volume
-                    .get(&key)
-                    .into_iter()
+                keys.iter()
+                    .filter_map(|it| holders.by_volume.get(it))
                     .flatten()
                     .map(|it| it.0.clone()),
             );

@@ -45,7 +45,7 @@ impl VolumeService {
             if !super::exists(volume, &key, &locked, &holders) {
                 return Err(not_found(volume));
             }
-            keys.push(key);
+            keys.extend(super::keys_of(&key, &locked.directory));
             locks.push(locked);
         }
         let users = |holders: VolumeHolders| {

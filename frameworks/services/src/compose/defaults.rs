@@ -18,6 +18,9 @@ const SWARM_KEYS: [&str; 5] = [
     "update_config",
 ];
 
+/// Swarm ignores these keys of a service.
+const COMPOSE_KEYS: [&str; 4] = ["build", "container_name", "depends_on", "restart"];
+
 /// The program that a file is written for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Dialect {
@@ -29,10 +32,17 @@ impl Dialect {
     /// Decides by the keys that only Swarm uses, and says so.
     pub(super) fn of(file: &Value, notes: &ComposeWarnings) -> Self {
         let entries = |key: &str| file[key].as_object().into_iter().flatten();
+        let is_for_compose =
+            entries("services").any(|(_, it)| COMPOSE_KEYS.iter().any(|key| has_values(&it[key])));
         let of_services = entries("services").find_map(|(name, service)| {
             let deploy = &service["deploy"];
             let has_mode = deploy["mode"].as_str().is_some_and(|it| it != "replicated");
-            let key = SWARM_KEYS.into_iter().find(|it| has_values(&deploy[it]));
+            // The manual advises users of Compose to pin their services.
+            let is_pin =
+                |key: &str| is_for_compose && key == "placement" && is_only_host(&deploy[key]);
+            let key = SWARM_KEYS
+                .into_iter()
+                .find(|it| has_values(&deploy[it]) && !is_pin(it));
             let key = key.or_else(|| has_mode.then_some("mode"))?;
             Some(format!("services.{name}.deploy.{key}"))
         });
@@ -52,6 +62,19 @@ impl Dialect {
         ));
         Self::Swarm
     }
+}
+
+/// Whether a `placement` has only constraints on the host's name.
+fn is_only_host(placement: &Value) -> bool {
+    let names_host = |it: &Value| {
+        it.as_str()
+            .is_some_and(|it| it.trim_start().starts_with("node.hostname"))
+    };
+    let mut entries = placement.as_object().into_iter().flatten();
+    entries.all(|(key, value)| match value.as_array() {
+        Some(all) if key == "constraints" => all.iter().all(names_host),
+        _ => !has_values(value),
+    })
 }
 
 /// `docker compose config` writes an empty `placement` into every `deploy`.

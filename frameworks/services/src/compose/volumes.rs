@@ -286,8 +286,12 @@ fn keep_anonymous(
         .iter()
         .all(|it| it["containerPath"] != directory);
     if !is_unique || (!is_kept && (service.starts_empty(project) || !project.present.has_role)) {
+        let cause = match is_unique {
+            true => String::new(),
+            false => format!(", because another one already has the name {directory}"),
+        };
         notes.add(format!(
-            "{subject} is empty after each restart; give it a name to keep its data"
+            "{subject} is empty after each restart{cause}; give it a name to keep its data"
         ));
         return Ok(());
     }

@@ -17,16 +17,38 @@ use crate::core::response::ServicesResponse;
 use crate::core::storage::{GroupStorage, ImageLookup};
 use crate::core::{ServicesCore, denied_response};
 
+#[derive(serde::Serialize)]
+pub(super) struct ClaimsReply {
+    #[serde(flatten)]
+    all: VolumeClaims,
+    /// The host names of their agents, also of those that have left.
+    hosts: BTreeMap<String, String>,
+}
+
 pub(super) async fn list(
     leader: Leader<ServicesEdge>,
     Extension(caller): Extension<Caller>,
-) -> Result<Json<VolumeClaims>, Failure> {
-    let claims = |core: &ServicesCore| (core.volume_claims(), core.named_volume_claims());
-    let (mut all, named) = leader.handle.inspect(claims).await?;
+) -> Result<Json<ClaimsReply>, Failure> {
+    let claims = |core: &ServicesCore| {
+        (
+            core.volume_claims(),
+            core.named_volume_claims(),
+            core.hosts_with_data(),
+        )
+    };
+    let (mut all, named, known) = leader.handle.inspect(claims).await?;
     let named =
         tokio::task::spawn_blocking(|| Vec::from_iter(named.into_iter().filter_map(with_uid)));
     all.claims.extend(named.await.unwrap_or_default());
-    Ok(Json(all.visible_to(&caller)))
+    let all = all.visible_to(&caller);
+    let hosts = all
+        .claims
+        .iter()
+        .filter_map(|it| Some((it.agent.clone(), known.get(&it.agent)?.clone())));
+    Ok(Json(ClaimsReply {
+        hosts: hosts.collect(),
+        all,
+    }))
 }
 
 /// Gives the claim of a named volume the id that agents use. All machines have the same accounts.

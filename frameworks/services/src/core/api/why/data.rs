@@ -33,6 +33,14 @@ impl DataPlacement {
                 "wait; if that task's node is lost, remove it with `allot node rm`".to_owned(),
             )),
             Self::Only { sources, locations }
+                if !locations.is_empty() && locations.iter().all(|it| it.moved.len() >= sources.len()) =>
+            {
+                Some((
+                    format!("its volumes {} were moved to different nodes", list(sources)),
+                    "bring them to one with `allot volume move NAME --to NODE`; `allot volume list` shows where each is".to_owned(),
+                ))
+            }
+            Self::Only { sources, locations }
                 if locations.iter().all(|it| !it.moved.is_empty()) =>
             {
                 Some((

@@ -91,6 +91,12 @@ impl DataLocation {
 }
 
 impl ServicesCore {
+    /// The host name of each agent on which an app has had local data.
+    pub(crate) fn hosts_with_data(&self) -> BTreeMap<String, String> {
+        let all = self.data_records.values().flat_map(|it| &it.locations);
+        all.map(|it| (it.agent.clone(), it.host.clone())).collect()
+    }
+
     /// One claim for each named volume that apps need on an agent. Its id lacks the uid.
     pub(crate) fn named_volume_claims(&self) -> Vec<VolumeClaim> {
         let mut users: BTreeMap<NamedVolumeCopy<'_>, Vec<&AppDefinition>> = BTreeMap::new();
