@@ -235,6 +235,15 @@ class Commands(Cluster):
             printed, said = self.sh(f"{start}; sh go.sh; ls -t r | xargs; {start}; {command} >&2; ls -t r | xargs")
             self.assertEqual((len(set(printed.splitlines())), "come back" in said), (1, False), (script, command, printed, said))
 
+    def test_work_that_starts_again_after_the_loss_of_its_worker_has_a_note(self):
+        for n, command in enumerate(self.doors()[2:]):
+            self.write("go.sh", f"if mkdir {self.work}/lost{n}; then touch first; trap '' TERM; sleep 600; fi; touch second")
+            printed, said = self.sh(f"""{command} & soon "ls $WORK/lost{n}"
+                node=$(allot -o json node list | grep -o '"id": *"[^"]*' | sed 's/.*"//')
+                (allot node drain $node --grace 1s --wait; allot node activate $node) >&2; wait $!; ls first second 2> /dev/null || rm second""")
+            self.assertEqual(printed, "second\n", said)
+            self.assertRegex(said, "only its last run returns|starts again without the files")
+
     def test_a_link_to_a_temporary_file_and_a_read_only_directory_have_a_note(self):
         self.write("go.sh", "d=$(mktemp -d); ln -s /bin/sh a; ln -s $d/o out; mkdir -m 555 fixed")
         for command in self.doors():

@@ -20,6 +20,9 @@ use crate::archive::enclosed;
 use crate::executor::relay::ReturnedFiles;
 use crate::executor::sync::SharedFiles;
 use crate::job::{JobOutput, JobRecord};
+
+/// The problem in a status that reports a lost attempt, and no wait. A status can gain no field.
+pub const LOST_ATTEMPT: &str = "a worker was stopped or lost in the middle of its work, which starts again without the files of that attempt";
 use crate::link::BATCH_LEN;
 use crate::map::body::{ResultBody, Spool};
 use crate::map::upload::Uploads;

@@ -670,7 +670,7 @@ impl QueueCore {
                 ));
             } else if completions > 1 && self.has_results(key) {
                 ending.add_remark(&format!(
-                    "it ran {completions} times, each without the files of the run before, and you \
+                    "it ran {completions} times to its end, each without the files of a failed run before, and you \
                      also have those that only a failed run wrote"
                 ));
             }

@@ -11,6 +11,7 @@ use super::function::FunctionState;
 use super::workers::WorkerPhase;
 use super::{FunctionsEffect, FunctionsSharedState, LinkPeer};
 use crate::internal::definition::PAYLOAD_LEN_MAX;
+use crate::internal::result_files::LOST_ATTEMPT;
 use crate::link::{BATCH_LEN, CallItem, CallOutcome, LinkFrame, MapFunctionStatus};
 use crate::map::{WINDOW_LEN, WINDOW_MAX};
 
@@ -65,6 +66,8 @@ pub(super) struct OpenMap {
     pub(super) backlog: usize,
     /// Its client wants only the outcomes of the items that have started.
     is_draining: bool,
+    /// Its client has yet to hear that an item starts again.
+    pub(super) has_lost_attempt: bool,
 }
 
 impl WaitingCalls {
@@ -215,6 +218,7 @@ impl FunctionState {
             )));
         }
         let map = OpenMap {
+            has_lost_attempt: false,
             queue: VecDeque::new(),
             open: (0, 0),
             outcomes: Vec::new(),
@@ -348,6 +352,13 @@ impl FunctionState {
                     ..LinkFrame::default()
                 }
             }));
+            if std::mem::take(&mut map.has_lost_attempt) {
+                let (workers, problem) = (map.n_workers_reported, Some(LOST_ATTEMPT.to_owned()));
+                frames.push(LinkFrame {
+                    status: Some(MapFunctionStatus { workers, problem }),
+                    ..LinkFrame::default()
+                });
+            }
             let mut len = BATCH_LEN;
             for outcome in map.outcomes.drain(..) {
                 if len >= BATCH_LEN {

@@ -215,8 +215,9 @@ impl FunctionState {
 
     fn requeue_lost(&mut self, mut batch: VecDeque<DispatchedCall>) {
         for job in &mut batch {
-            if let CallOrigin::Map { losses, .. } = &mut job.origin {
+            if let CallOrigin::Map { map, losses } = &mut job.origin {
                 *losses += 1;
+                (self.maps.get_mut(map).into_iter()).for_each(|it| it.has_lost_attempt = true);
             }
         }
         self.requeue(batch);

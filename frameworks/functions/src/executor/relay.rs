@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use super::REPLY_ID;
 use super::record::{self, RecordReader};
 use super::sync::{FilesRequest, SharedFiles};
-use crate::internal::result_files::ResultFiles;
+use crate::internal::result_files::{LOST_ATTEMPT, ResultFiles};
 use crate::link::{
     BATCH_LEN, CallItem, CallOutcome, FunctionLink, LinkError, LinkFrame, SILENCE_MAX,
 };
@@ -146,12 +146,16 @@ impl ExecutorRelay {
                 if let Some(error) = frame.error {
                     return Ok(RelayEnd::Failed(error));
                 }
-                if let Some(status) = frame.status {
-                    put_status(
-                        &mut self.unwritten,
-                        status.workers,
-                        status.problem.as_deref(),
-                    );
+                match frame
+                    .status
+                    .as_ref()
+                    .map(|it| (it.workers, it.problem.as_deref()))
+                {
+                    Some((_, Some(LOST_ATTEMPT))) if shared.is_some() => {
+                        record::put(&mut self.unwritten, record::NOTE, LOST_ATTEMPT.as_bytes());
+                    }
+                    None | Some((_, Some(LOST_ATTEMPT))) => {}
+                    Some((workers, problem)) => put_status(&mut self.unwritten, workers, problem),
                 }
                 for outcome in frame.outcomes {
                     files.on_outcome(outcome, &mut self.unwritten, &replies);

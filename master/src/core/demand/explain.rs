@@ -128,8 +128,11 @@ impl ClusterDemand {
             ),
             WaitCause::NoAgent => (
                 "no-agent",
-                "no active agent meets its placement constraints".to_owned(),
-                format!("{add_agent}, or relax the constraints"),
+                "every agent is drained, deactivated or excluded by its placement constraints"
+                    .to_owned(),
+                format!(
+                    "see `allot node list`; {add_agent}, activate one, or relax the constraints"
+                ),
             ),
             WaitCause::Unoffered => (
                 "no-agent",

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use allotment_functions::internal::result_files::ResultFiles;
+use allotment_functions::internal::result_files::{LOST_ATTEMPT, ResultFiles};
 use allotment_functions::job::JobExit;
 use allotment_functions::link::{CallOutcome, LinkError, MapFunctionStatus};
 use allotment_functions::map::body::{ResultBody, Spool};
@@ -458,7 +458,10 @@ impl Consumer<MapItem> for MapResults {
     }
 
     fn on_status(&mut self, status: &MapFunctionStatus) {
-        self.progress.on_status(status);
+        match status.problem.as_deref() {
+            Some(LOST_ATTEMPT) => *self.has_repeated.get_mut() = true,
+            _ => self.progress.on_status(status),
+        }
         // The next result, or the end of the map, tries again and reports the error.
         if self.sync(SYNC_INTERVAL).is_err() {
             self.unsynced_since = Some(Instant::now());
