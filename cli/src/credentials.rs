@@ -184,7 +184,8 @@ impl JoinArgs {
         if let Some(PrincipalKind::Master | PrincipalKind::Agent) = kind {
             output::note(&format!(
                 "clients will reject this framework, because it has joined with the token of a master \
-                 or an agent; delete {}, and pass --join with one from `allot token add program NAME`",
+                 or an agent; delete {}, and pass --join with one from `allot token add program NAME`, \
+                 after `allot framework rm` has removed it and its tasks",
                 file.display()
             ));
         }

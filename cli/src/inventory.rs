@@ -61,6 +61,9 @@ struct ClaimsReply {
     /// The host names of their agents, which *services* remembers after those have left.
     #[serde(default)]
     hosts: BTreeMap<String, String>,
+    /// Each host and app whose data is in a host path there.
+    #[serde(default)]
+    host_paths: Vec<(String, String)>,
 }
 
 async fn claims(
@@ -383,9 +386,35 @@ pub(crate) async fn owners_of_data(
     Ok(local.map(|it| it.owner.unwrap_or(it.id)).collect())
 }
 
+/// The first names, and the number of the others.
+fn abridged(mut names: Vec<String>) -> String {
+    if names.len() > NAMED_MAX {
+        let n_more = names.drain(NAMED_MAX..).count();
+        names.push(format!("and {n_more} more"));
+    }
+    names.join(", ")
+}
+
+/// Warns that apps have their data in host paths of a node which is drained or removed.
+pub(crate) async fn warn_of_host_paths(ctx: &CliContext, agent: &AgentView) {
+    let replies = claims(ctx, WARNING_TIMEOUT, |_| false)
+        .await
+        .unwrap_or_default();
+    let pairs = replies.into_iter().flat_map(|it| it.2.host_paths);
+    let apps = Vec::from_iter(pairs.filter(|it| it.0 == agent.hostname).map(|it| it.1));
+    if !apps.is_empty() {
+        output::note(&format!(
+            "node {} has host paths with the data of {}. Those apps wait for it, and `allot why APP` says how to move one",
+            agent.hostname,
+            abridged(apps)
+        ));
+    }
+}
+
 /// Warns that a node which is drained or removed has data.
 pub(crate) async fn warn_of_data(ctx: &CliContext, agent: &AgentView) {
-    let mut names = owners_of_data(ctx, agent).await.unwrap_or_default();
+    let (names, ()) = tokio::join!(owners_of_data(ctx, agent), warn_of_host_paths(ctx, agent));
+    let names = names.unwrap_or_default();
     let n_volumes = names.len();
     if n_volumes == 0 {
         return;
@@ -396,11 +425,6 @@ pub(crate) async fn warn_of_data(ctx: &CliContext, agent: &AgentView) {
             .flat_map(|it| it.split(", "))
             .map(str::to_owned),
     );
-    names = owners.into_iter().collect();
-    if names.len() > NAMED_MAX {
-        let n_more = names.drain(NAMED_MAX..).count();
-        names.push(format!("and {n_more} more"));
-    }
     let fix = match agent.state == "registered" {
         true => "Before you decommission the node, run `allot volume move VOLUME --to NODE`",
         false => {
@@ -412,6 +436,6 @@ pub(crate) async fn warn_of_data(ctx: &CliContext, agent: &AgentView) {
          abandon the data with `allot volume rm`",
         agent.hostname,
         n_volumes,
-        names.join(", ")
+        abridged(owners.into_iter().collect())
     ));
 }

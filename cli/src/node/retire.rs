@@ -89,6 +89,9 @@ pub(super) async fn run(ctx: &CliContext, args: NodeRetireArgs) -> anyhow::Resul
     for agent in agents.iter().filter(|_| !args.abandon_volumes) {
         check_volumes(ctx, agent).await?;
     }
+    if let Some(agent) = agents.first() {
+        inventory::warn_of_host_paths(ctx, agent).await;
+    }
     if !members.is_empty() {
         // This needs `administer`, like the last steps, so nobody else drains the machine in vain.
         let permitted = allotment_operator::access::list(ctx).await;

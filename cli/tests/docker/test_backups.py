@@ -324,7 +324,33 @@ class Cluster(unittest.TestCase):
         allot("volume", "rm", "moves_data", "--force")
         allot("app", "import", "moves.yml", "--wait")
         wait_for_text("/moves/db", "/data/starts", "m\nx\n")
+
+        # The old writer ends before the migration, and returns if that fails.
+        writer = "trap 'sleep 1; echo end >> /data/starts; exit' TERM; echo {} >> /data/starts; while sleep 0.1; do :; done"
+        services["db"]["command"] = ["sh", "-c", writer.format("a")]
+        allot("app", "import", save("moves.yml", file), "--wait")
+        services["db"]["command"], services["migrate"]["command"] = ["sh", "-c", writer.format("b")], ["sh", "-c", "echo bad >> /data/starts; exit 1"]
+        wait_for_text("/moves/db", "/data/starts", "m\nx\nm\na\n")
+        self.assertTrue(attempt("app", "import", save("moves.yml", file), "--wait")[0])
+        wait_for_text("/moves/db", "/data/starts", "m\nx\nm\na\nend\nbad\na\n")
+        services["migrate"]["command"] = ["sh", "-c", "echo good >> /data/starts"]
+        allot("app", "import", save("moves.yml", file), "--wait")
+        wait_for_text("/moves/db", "/data/starts", "m\nx\nm\na\nend\nbad\na\nend\ngood\nb\n")
         allot("app", "rm", "/moves", "--group", "--wait")
+
+    def test_a_removed_service_is_reachable_until_its_dependents_have_stopped(self):
+        def service(command, **keys):
+            return {"image": image.name("plain"), "command": ["sh", "-c", command], "volumes": ["data:/data"], **keys}
+
+        loop = "while sleep 0.1; do :; done"
+        store = service(f"trap 'echo store >> /data/ends; exit' TERM; echo job > /tmp/job; busybox httpd -p 8000 -h /tmp; {loop}", expose=[8000])
+        worker = service(f"trap 'sleep 2; busybox wget -qO- store:8000/job >> /data/ends; exit' TERM; touch /data/up; {loop}", depends_on=["store"])
+        allot("app", "import", save("order.yml", {"name": "order", "services": {"store": store, "worker": worker}, "volumes": {"data": {}}}), "--wait")
+        wait_for_text("/order/worker", "/data/up", "")
+        allot("task", "exec", "/order/worker", "--", "busybox", "wget", "-O-", "store:8000/job")
+        allot("app", "rm", "/order", "--group", "--wait")
+        allot("volume", "export", "order_data", "order.tar")
+        self.assertEqual((unpacked(host.ROOT / "order.tar") / "ends").read_text(), "job\nstore\n")
 
     def test_a_service_does_not_start_on_the_mount_point_of_its_disk(self):
         path, away = DATA / "disk", DATA / "away"
@@ -555,7 +581,8 @@ class Cluster(unittest.TestCase):
         ]:
             said = allot("app", "import", file(name, *mounts), "--dry-run")
             self.assertEqual("files of the named volume nest_dir.var__db" in said, has_note, said)
-        self.assertIn("its files, which are in nest_dir.var__db", allot("app", "import", "nest.yml", "--name", "nest2", "--dry-run"))
+        self.assertIn("of that name in nest_dir.var__db", allot("app", "import", "nest.yml", "--name", "nest2", "--dry-run"))
+        self.assertIn("for that path in nest_dir.var__db", allot("app", "import", file("deploy/side.yml", "../nest/var/db:/db"), "--name", "side", "--dry-run"))
 
     def test_a_service_goes_to_the_only_agent_that_allows_its_new_path(self):
         allot("app", "import", project("path", f"{DATA}/before"), "--wait")
@@ -566,6 +593,7 @@ class Cluster(unittest.TestCase):
             host.wait_until("its paths", lambda: "starts on only" in attempt("app", "import", project("path", f"{only}/after"), "--dry-run")[1])
             allot("app", "import", "path.yml", "--wait")
             wait_for_text("/path/db", "/data/starts", "x\n")
+            self.assertIn("host paths with the data of /path/db", allot("node", "drain", "only"))
             allot("app", "rm", "/path/db", "--wait")
         allot("node", "rm", "only")
 

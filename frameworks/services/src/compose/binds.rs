@@ -99,7 +99,11 @@ fn word(path: &Path, project: &Project<'_>) -> String {
     let (n_up, rest) = (base.ancestors().enumerate())
         .find_map(|(n_up, ancestor)| Some((n_up, path.strip_prefix(ancestor).ok()?)))
         .unwrap_or((0, path));
-    let escaped = rest
+    format!("{}{}", "_up".repeat(n_up), escape(rest))
+}
+
+fn escape(path: &Path) -> String {
+    let escaped = path
         .as_os_str()
         .as_encoded_bytes()
         .iter()
@@ -108,30 +112,45 @@ fn word(path: &Path, project: &Project<'_>) -> String {
             c if c.is_ascii_alphanumeric() || "-.".contains(c) => c.to_string(),
             _ => format!("_{byte:02x}"),
         });
-    format!("{}{}", "_up".repeat(n_up), String::from_iter(escaped))
+    escaped.collect()
 }
 
 fn volume_name(word: &str, project: &Project<'_>) -> String {
     format!("{}_dir.{word}", project.name)
 }
 
-/// The end of the note on a new volume. Under Compose, a renamed project keeps its directory.
+/// The end of the note on a new volume. Under Compose, another project may have the same directory.
 fn rename_advice(bind: &BindMount, project: &Project<'_>) -> String {
     let (present, word) = (project.present, word(&bind.path, project));
-    let (own, suffix) = (volume_name(&word, project), format!("_dir.{word}"));
-    let known = present
-        .needed_copies
-        .keys()
-        .chain(present.last_copies.keys());
-    let others = BTreeSet::from_iter(known.filter(|it| it.ends_with(&suffix) && **it != own));
-    match Vec::from_iter(others.into_iter().take(3).cloned()).join(" or ") {
-        others if others.is_empty() => {
+    let own = volume_name(&word, project);
+    let ending_with = |suffix: &str| {
+        let known = present
+            .needed_copies
+            .keys()
+            .chain(present.last_copies.keys());
+        let others = BTreeSet::from_iter(known.filter(|it| it.ends_with(suffix) && **it != own));
+        Some(Vec::from_iter(others.into_iter().take(3).cloned()).join(" or "))
+            .filter(|it| !it.is_empty())
+    };
+    // A project has the name of its directory by default.
+    let of_owner = bind.path.ancestors().skip(1).find_map(|directory| {
+        let below = escape(bind.path.strip_prefix(directory).ok()?);
+        ending_with(&format!(
+            "{}_dir.{below}",
+            directory.file_name()?.to_str()?.to_lowercase()
+        ))
+    });
+    match (of_owner, ending_with(&format!("_dir.{word}"))) {
+        (Some(others), _) => {
+            format!("it lacks the files that another project has for that path in {others}; mount that volume as `external` instead")
+        }
+        (None, Some(others)) => format!(
+            "another project keeps a path of that name in {others}; only if you have renamed that project to this one, mount its volume as `external` instead"
+        ),
+        (None, None) => {
             "a project of another name gets another volume for that path, unless it mounts this one as `external`"
                 .to_owned()
         }
-        others => format!(
-            "if you have renamed the project, it starts without its files, which are in {others}; mount that volume as `external` instead"
-        ),
     }
 }
 

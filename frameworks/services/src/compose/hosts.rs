@@ -330,8 +330,18 @@ fn note_copies(
         && filled.len() > 1
         && present.holders(source).len() > 1
     {
+        let own = service.own_tie(project).filter(|it| !it.agents.is_empty());
+        let advice = own.map_or_else(
+            || "check that it starts where the current ones are".to_owned(),
+            |it| {
+                format!(
+                    "it returns to {}, where it ran last",
+                    present.hosts(&it.agents)
+                )
+            },
+        );
         notes.add(format!(
-            "services.{}: {} each have files in {source}, which may differ; check that it starts where the current ones are",
+            "services.{}: {} each have files in {source}, which may differ; {advice}",
             service.name,
             present.hosts(&filled)
         ));

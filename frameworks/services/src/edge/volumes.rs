@@ -11,7 +11,7 @@ use axum::{Extension, Json};
 
 use super::ServicesEdge;
 use super::http::ServicesProcessState;
-use crate::core::id::GroupId;
+use crate::core::id::{AppId, GroupId};
 use crate::core::locations::NamedVolumeCopy;
 use crate::core::response::ServicesResponse;
 use crate::core::storage::{GroupStorage, ImageLookup};
@@ -23,6 +23,8 @@ pub(super) struct ClaimsReply {
     all: VolumeClaims,
     /// The host names of their agents, also of those that have left.
     hosts: BTreeMap<String, String>,
+    /// Each host and app whose data is in a host path there.
+    host_paths: Vec<(String, AppId)>,
 }
 
 pub(super) async fn list(
@@ -34,19 +36,22 @@ pub(super) async fn list(
             core.volume_claims(),
             core.named_volume_claims(),
             core.hosts_with_data(),
+            core.apps_with_host_paths(),
         )
     };
-    let (mut all, named, known) = leader.handle.inspect(claims).await?;
+    let (mut all, named, known, mut host_paths) = leader.handle.inspect(claims).await?;
     let named =
         tokio::task::spawn_blocking(|| Vec::from_iter(named.into_iter().filter_map(with_uid)));
     all.claims.extend(named.await.unwrap_or_default());
     let all = all.visible_to(&caller);
+    host_paths.retain(|(_, app)| caller.can(Right::View, Object::App(app.as_str())));
     let hosts = all
         .claims
         .iter()
         .filter_map(|it| Some((it.agent.clone(), known.get(&it.agent)?.clone())));
     Ok(Json(ClaimsReply {
         hosts: hosts.collect(),
+        host_paths,
         all,
     }))
 }

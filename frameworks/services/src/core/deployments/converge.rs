@@ -54,12 +54,16 @@ impl ServicesCore {
         if matches!(self.held_apps.get(app), Some(HeldApp::NotStarted)) {
             return;
         }
-        let Some(spec) = self.current_definition(app) else {
-            let to_stop: Vec<_> = self.instances_of(app).map(|i| i.id.clone()).collect();
-            for id in to_stop {
+        let Some(spec) = (self.current_definition(app)).filter(|_| !self.awaits_migration(app))
+        else {
+            let is_needed = !self.apps.contains_key(app) && self.has_stopping_dependent(app);
+            let to_stop = self
+                .instances_of(app)
+                .filter(|it| !is_needed || !it.is_launched_and_reachable());
+            for id in Vec::from_iter(to_stop.map(|it| it.id.clone())) {
                 self.stop_instance(now, app, &id);
             }
-            return;
+            return self.release_dependencies(app);
         };
         let spec = self.without_ended(spec);
         self.expunge_replaced(&spec);
@@ -348,6 +352,7 @@ impl ServicesCore {
         }
         self.save_instance(app, id);
         self.dirty.insert(app.clone());
+        self.on_instance_removed(app);
         self.scheduler.wake();
         self.may_have_vacated = true;
     }

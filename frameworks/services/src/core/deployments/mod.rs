@@ -1,6 +1,7 @@
 //! How apps change, and how running instances converge on them.
 //!
 //! - [`deployment`], [`rolling`], `change`: the steps of a change. [`dependencies`]: their order.
+//!   `stop_order`: which apps stop first.
 //! - `supersede`: the unfinished work that a new deployment inherits. `dry_run`: dry runs.
 //! - `app_index`: what a change needs to know about the other apps.
 //! - [`instance`], [`backoff`], `converge`: reconciles desired and running instances.
@@ -41,7 +42,8 @@ pub mod resident;
 pub(super) mod rollback;
 pub mod rolling;
 mod routes;
-pub(super) mod supersede;
+pub(super) mod stop_order;
+mod supersede;
 pub(super) mod tags;
 pub mod traffic;
 mod unreachable;

@@ -179,13 +179,13 @@ impl ServicesCore {
     }
 
     /// How an instance of a step has failed.
-    pub(super) fn step_failure(&self, spec: &AppDefinition) -> Option<String> {
+    pub(in crate::core) fn step_failure(&self, spec: &AppDefinition) -> Option<String> {
         let mut ended = self.ended_of(spec).filter(|_| spec.is_step());
         ended.find_map(|it| Some(format!("{} on {}", it.failure.as_ref()?, it.host)))
     }
 
     /// Stops the instances of a step's earlier configurations. Returns whether all are gone, because
-    /// two versions of a migration must not run at once.
+    /// two versions of a migration must not run at once, nor one beside the old writer of its data.
     pub(super) fn clear_way_for_step(&mut self, now: Timestamp, spec: &AppDefinition) -> bool {
         let config = spec.version_info.last_config_change_at;
         let launched = self.instances_of(&spec.id).filter(|it| it.task.is_some());
@@ -195,5 +195,6 @@ impl ServicesCore {
         }
         self.instances_of(&spec.id)
             .all(|it| it.goal == InstanceGoal::Run)
+            && self.writer_before(spec).is_none()
     }
 }

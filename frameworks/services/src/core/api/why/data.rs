@@ -148,6 +148,12 @@ impl ServicesCore {
                 }
             ));
         }
+        if let Some(writer) = self.writer_before(app) {
+            lines.push(format!("it starts when the old version of {writer} has stopped, because both write the same data"));
+        }
+        if self.awaits_migration(&app.id) {
+            lines.push("its old version stays stopped while a step migrates its data".to_owned());
+        }
         let awaited = self
             .instances_of(&app.id)
             .filter(|it| it.awaits_its_agent());

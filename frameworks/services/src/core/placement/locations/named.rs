@@ -97,6 +97,21 @@ impl ServicesCore {
         all.map(|it| (it.agent.clone(), it.host.clone())).collect()
     }
 
+    /// Each host and app that is tied to it by a host path.
+    pub(crate) fn apps_with_host_paths(&self) -> Vec<(String, AppId)> {
+        let apps = self
+            .data_records
+            .keys()
+            .filter_map(|id| Some(&self.apps.get(id)?.spec));
+        let tied = apps.filter(|app| app.local_data().iter().any(|it| it.volume_name().is_none()));
+        let pairs = tied.flat_map(|app| {
+            self.data_hosts(app)
+                .into_iter()
+                .map(|host| (host.to_owned(), app.id.clone()))
+        });
+        pairs.collect()
+    }
+
     /// One claim for each named volume that apps need on an agent. Its id lacks the uid.
     pub(crate) fn named_volume_claims(&self) -> Vec<VolumeClaim> {
         let mut users: BTreeMap<NamedVolumeCopy<'_>, Vec<&AppDefinition>> = BTreeMap::new();
