@@ -244,6 +244,27 @@ class Commands(Cluster):
             self.assertEqual(printed, "second\n", said)
             self.assertRegex(said, "only its last run returns|starts again without the files")
 
+    def test_a_write_to_a_directory_of_the_agent_that_the_user_also_has_gets_a_note(self):
+        own, shared = self.work / "homes/scratch", self.work / "shared"
+        for directory in (own, shared, Path(f"/proc/{self.cluster.pid}/root{own}")):
+            directory.mkdir(exist_ok=True)
+        for n, command in enumerate(self.doors()[:3]):
+            for script, has_note in [(f"ls {own}", False), (f"touch {shared}/{n}", False), (f"touch {own}/{n}", True)]:
+                self.write("go.sh", script)
+                said = self.sh(command)[1]
+                self.assertEqual("its agent's own" in said, has_note, (script, said))
+
+    def test_compiled_programs_short_variables_and_another_branch_have_a_note(self):
+        self.write("src/fit.c", 'char *path = "../calib/gain"; int main() {}')
+        self.write("Makefile", "N ?= 1\nfit: $(wildcard src/*.c)\n\tcc -o fit $^ -DN=$(N)\n")
+        self.assertRegex(self.sh("mkdir ../calib; N=5 allot run --project . -- make")[1], "(?s)../calib is not sent.*--env N`")
+        self.assertIn("../calib is not sent", self.sh("rm -r src Makefile; allot run -- ./fit")[1])
+        self.write("go.sh", "date +%N > out")
+        git = "git -c user.name=u -c user.email=u@localhost"
+        for change, has_note in [(f"{git} commit -q --allow-empty -m b", False), ("git checkout -qb other", True)]:
+            said = self.sh(f"git init -q; {git} commit -q --allow-empty -m a; id=$(submit -- sh go.sh); sleep 0.05; {change}; allot job wait $id")[1]
+            self.assertEqual("checked out something else" in said, has_note, said)
+
     def test_a_link_to_a_temporary_file_and_a_read_only_directory_have_a_note(self):
         self.write("go.sh", "d=$(mktemp -d); ln -s /bin/sh a; ln -s $d/o out; mkdir -m 555 fixed")
         for command in self.doors():

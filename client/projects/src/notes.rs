@@ -32,7 +32,7 @@ pub enum ResultNote {
     Outside(PathBuf, PathBuf),
     #[error("{} stays, because your journal beside it would damage the command's version, which is {}; close the database before you submit", .0.display(), .1.display())]
     Journal(PathBuf, PathBuf),
-    #[error("{} is {}; its earlier version stays in {} for {KEPT_DAYS} days{}{}", path.display(), if *is_deleted { "deleted" } else { "replaced" }, kept.display(), with_others(*n_others), without(unseen))]
+    #[error("{} is {}; its earlier version stays in {} for {KEPT_DAYS} days{}{}", path.display(), if !*is_deleted { "replaced" } else if crate::journals::database_of(path.as_os_str().as_encoded_bytes()).is_some() { "deleted or replaced with its database" } else { "deleted" }, kept.display(), with_others(*n_others), without(unseen))]
     Replaced {
         path: PathBuf,
         is_deleted: bool,

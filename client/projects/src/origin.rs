@@ -67,6 +67,10 @@ fn kernel_value(name: &str) -> String {
     text.unwrap_or_default().trim().to_owned()
 }
 
+fn inode_at(path: &str) -> Option<u64> {
+    Some(Path::new(path).metadata().ok()?.ino())
+}
+
 /// Where a snapshot comes from. It travels in the manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectOrigin {
@@ -80,6 +84,9 @@ pub struct ProjectOrigin {
     /// The absolute paths outside it that the user has, and that its command may need.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mentioned: Vec<String>,
+    /// The inode of each of those, or 0. A shared file system has the same on every machine.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    mentioned_inodes: Vec<u64>,
     /// The locale by which the user sorts, if its command does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub collation: Option<String>,
@@ -97,6 +104,10 @@ impl ProjectOrigin {
             host: kernel_value("hostname"),
             is_whole,
             umask: Some(*crate::files::UMASK),
+            mentioned_inodes: mentioned
+                .iter()
+                .map(|it| inode_at(it).unwrap_or(0))
+                .collect(),
             mentioned,
             collation,
         })
@@ -104,6 +115,17 @@ impl ProjectOrigin {
 
     pub fn path(&self) -> &Path {
         &self.directory.path
+    }
+
+    /// The mentioned paths at which this process has something else than the user.
+    pub fn namesakes(&self) -> impl Iterator<Item = &String> {
+        let all = self
+            .mentioned
+            .iter()
+            .zip(&self.mentioned_inodes)
+            .take(crate::scripts::MENTIONED_MAX);
+        all.filter(|(path, own)| **own != 0 && inode_at(path).is_some_and(|it| it != **own))
+            .map(|it| it.0)
     }
 
     /// Whether this process has the user's own directory. A schedule outlives a boot id.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use rustix::fs::{AtFlags, Timespec, Timestamps, UTIME_OMIT};
 use serde::{Deserialize, Serialize};
@@ -75,6 +76,13 @@ pub struct ProjectPlace {
     outside: Vec<OutsideDirectory>,
     /// Directories, each with the path that would send what it lacks.
     incomplete: Vec<(String, String)>,
+    /// The agent's own files at paths that the command mentions, with their times before it.
+    #[serde(default)]
+    namesakes: Vec<(String, Option<SystemTime>)>,
+}
+
+fn time_at(path: &str) -> Option<SystemTime> {
+    Path::new(path).metadata().ok()?.modified().ok()
 }
 
 /// Where a snapshot comes from, unless its client is of an earlier release.
@@ -219,6 +227,12 @@ impl ProjectPlace {
         }
     }
 
+    /// Reports a write to these paths, at which the agent has something else than the user.
+    pub fn add_namesakes<'a>(&mut self, paths: impl Iterator<Item = &'a String>) {
+        self.namesakes
+            .extend(paths.map(|it| (it.clone(), time_at(it))));
+    }
+
     /// Takes the present state as the one before any command. `root` is the copy.
     pub fn begin(&mut self, sandbox: &File, root: &File) {
         for directory in &mut self.outside {
@@ -246,7 +260,7 @@ impl ProjectPlace {
             .unzip();
         if !listed.is_empty() {
             remarks.push(format!(
-                "the command listed {}, where files were left out; to send them, add {} to .allotignore, and delete any result that lacks them",
+                "the command listed {}, where files were left out; to send them, add {} to .allotignore, and delete any result that lacks them; it cannot delete them either",
                 enumerate(&listed, NAMED_MAX),
                 enumerate(&lines, NAMED_MAX)
             ));
@@ -272,6 +286,16 @@ impl ProjectPlace {
             remarks.push(format!(
                 "{} does not come back, because it is outside the project; write below the project, or send a larger one with --project",
                 enumerate(&written, NAMED_MAX)
+            ));
+        }
+        let changed = self
+            .namesakes
+            .extract_if(.., |(path, time)| time_at(path) != *time);
+        let changed = Vec::from_iter(changed.map(|it| it.0));
+        if !changed.is_empty() {
+            remarks.push(format!(
+                "the command may have written to {}, which is its agent's own, so that does not come back; write below the project",
+                enumerate(&changed, NAMED_MAX)
             ));
         }
         // An interrupted run may have had the same ones.

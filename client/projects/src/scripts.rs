@@ -14,6 +14,10 @@ use crate::unsent_mentions;
 
 /// Programs read these without being told.
 pub(crate) const BUILD_FILES: [&[u8]; 4] = [b"GNUmakefile", b"Makefile", b"Snakefile", b"makefile"];
+/// A build file often finds its sources by a pattern.
+const SOURCE_ENDINGS: [&[u8]; 8] = [
+    b".C", b".c", b".cc", b".cpp", b".cu", b".cxx", b".f", b".f90",
+];
 /// What these do to a file does not come back.
 const ACCESS_PROGRAMS: [&str; 7] = [
     "chgrp", "chown", "getfattr", "getxattr", "setfacl", "setfattr", "setxattr",
@@ -102,6 +106,27 @@ pub(crate) fn is_in_path(byte: &u8) -> bool {
     !byte.is_ascii() || byte.is_ascii_alphanumeric() || b"+-./@_".contains(byte)
 }
 
+/// The strings of a compiled program that are paths outside its directory, one in each line.
+fn paths_in_program(program: &[u8]) -> Vec<u8> {
+    let strings = program.split(|it| *it == 0);
+    let paths = strings.filter(|it| it.starts_with(b"../") || it.starts_with(b"/"));
+    let is_text = |it: &&[u8]| it.len() > 3 && it.iter().all(u8::is_ascii_graphic);
+    Vec::from_iter(paths.filter(is_text)).join(&b'\n')
+}
+
+/// The directory and the ending of each pattern such as `src/*.c`.
+fn source_patterns(text: &[u8]) -> BTreeSet<(&[u8], &[u8])> {
+    let words = text.split(|it| !is_in_path(it) && *it != b'*');
+    let patterns = words.filter_map(|word| {
+        let (directory, name) = files::split(word.strip_prefix(b"./").unwrap_or(word));
+        let ending = name
+            .strip_prefix(b"*")
+            .filter(|it| SOURCE_ENDINGS.contains(it))?;
+        Some((directory, ending))
+    });
+    patterns.take(MENTIONED_MAX).collect()
+}
+
 /// The command's line, the small files that it names, and those that they name, without comments.
 fn texts(selection: &Selection, start: &[u8], named: &NamedPaths) -> Vec<Vec<u8>> {
     let mut texts = vec![named.line.clone()];
@@ -123,7 +148,21 @@ fn texts(selection: &Selection, start: &[u8], named: &NamedPaths) -> Vec<Vec<u8>
         room -= stamp.len;
         let text = std::fs::read(selection.root.join(as_path(&path))).unwrap_or_default();
         if text.contains(&0) {
+            texts.extend(
+                text.starts_with(b"\x7fELF")
+                    .then(|| paths_in_program(&text)),
+            );
             continue;
+        }
+        for (directory, ending) in source_patterns(&text) {
+            let directory = files::join(start, directory);
+            let directory = directory.strip_suffix(b"/").unwrap_or(&directory);
+            let below = files::within(&selection.entries, directory)
+                .take(NAMES_MAX)
+                .map(|it| it.0);
+            let sources =
+                below.filter(|it| it.ends_with(ending) && files::split(it).0 == directory);
+            pending.extend(sources.take(SCRIPTS_MAX).cloned());
         }
         let lines = text.split_inclusive(|it| *it == b'\n');
         let text =

@@ -37,7 +37,7 @@ pub(crate) fn read_by(texts: &[Vec<u8>], names: impl Iterator<Item = String>) ->
     /// How far before a name a reader may end, as in `environ.get("`.
     const READER_DISTANCE_MAX: usize = 16;
     let is_users = |name: &String| {
-        name.len() > 1
+        name != "_"
             && !OF_HOST.contains(&name.as_str())
             && !HOST_PREFIXES.iter().any(|it| name.starts_with(it))
     };

@@ -37,7 +37,9 @@ pub async fn reasons(
         let agents = operator.list_agents(ListAgentsRequest {}).await;
         let mut agents = agents.map_err(|s| ctx.refused(&s))?.into_inner().agents;
         let query = &once.task().resources;
-        if let Some(eligible) = once.eligible_agents().filter(|_| !agents.is_empty()) {
+        // A busy master may not have described its agents to this scheduler yet.
+        let is_known = !agents.is_empty() && !scheduler.plan().agents.is_empty();
+        if let Some(eligible) = once.eligible_agents().filter(|_| is_known) {
             agents.retain(|agent| agent.id.parse().is_ok_and(|id| eligible.contains(&id)));
             if agents.is_empty() {
                 let cause = match once.has_outdated_agent() {

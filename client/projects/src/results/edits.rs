@@ -87,3 +87,9 @@ pub(super) fn hidden_edit(root: &File, submitted_ns: i64, written_ns: i64) -> Op
     let edited = find_file(root, WHOLE, ENTRIES_MAX, &enters, &is_edit)?;
     (take_turn(submitted_ns, i64::MAX, i64::MAX) && compares_times(root)).then_some(edited)
 }
+
+/// Whether Git has left the branch of the submission. A commit on a branch does not write `HEAD`.
+pub(super) fn has_switched(root: &File, submitted_ns: i64) -> bool {
+    let head = FileStamp::at(root, b".git/HEAD").ok().flatten();
+    submitted_ns > 0 && head.is_some_and(|it| it.modified_ns > submitted_ns)
+}

@@ -213,6 +213,13 @@ impl ResultDelivery<'_> {
             self.report
                 .note(ResultNote::Edited(as_path(&path).to_owned()));
         }
+        if self.report.n_files > 0
+            && !directory.shares_results
+            && edits::has_switched(&directory.root, submitted_ns)
+        {
+            let text = "Git has checked out something else here since the submission, and the results are of the earlier files";
+            self.report.note(ResultNote::Remark(text.to_owned()));
+        }
         self.set_directory_times();
         self.note_dangling_link();
         for path in self.changed.iter().filter(|_| self.directory.is_durable) {

@@ -159,7 +159,7 @@ pub(crate) async fn fetch(
     while let Some(piece) = pieces.message().await.map_err(|s| batch.call_error(&s))? {
         write_chunk(&piece, job, &mut draft, newer).with_context(|| {
             let path = Path::new(&piece.path);
-            match ResultsArchive::at(path).and(path.parent()) {
+            match ResultsArchive::at(path).and_then(|_| path.parent()) {
                 Some(directory) => format!("cannot write the results to {}", directory.display()),
                 None => format!("cannot write {}", piece.path),
             }

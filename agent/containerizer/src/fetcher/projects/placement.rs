@@ -123,6 +123,9 @@ pub(super) fn prepare(
                 .filter(lacks)
                 .cloned(),
         );
+        if !matches!(task.root, TaskRoot::Image(_)) {
+            place.add_namesakes(origin.namesakes().filter(|it| !lacks(it)));
+        }
     }
     match origin.map(|it| (it, try_prepare(it, task, sandbox, place))) {
         Some((origin, Ok(placement))) => {
