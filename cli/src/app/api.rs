@@ -101,7 +101,14 @@ fn terminal_error_text(reply: &RestResponse) -> Option<String> {
             return Some(format!("{exists} {to_do}"));
         }
         let ids = body.get("deployments")?.as_array()?.iter();
+        let stopped = ids.clone().find_map(|it| it["allotStopped"].as_str());
         let ids: Vec<&str> = ids.filter_map(|d| d.get("id")?.as_str()).collect();
+        if let Some(cause) = stopped {
+            return Some(format!(
+                "it is locked by deployment {}, which has stopped. {cause} With --force, the app gets its new definition anyway",
+                ids.join(", ")
+            ));
+        }
         return Some(format!(
             "it is locked by deployment {}; wait for that to finish, or override it:\n  {} \
              --force",

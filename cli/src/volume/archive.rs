@@ -77,7 +77,7 @@ pub(super) async fn import(
         note_replaced(replace);
         if replace && volume.kind == ListedVolumeKind::Named && !volume.claims.is_empty() {
             output::note(
-                "scaling up runs no migration step on these files; importing the Compose file again does",
+                "if a migration must run on these files, import the Compose file again instead of scaling up",
             );
         }
         return report(ctx, "imported", &[&volume.id], &volume.node);

@@ -325,17 +325,21 @@ class Cluster(unittest.TestCase):
         allot("app", "import", "moves.yml", "--wait")
         wait_for_text("/moves/db", "/data/starts", "m\nx\n")
 
-        # The old writer ends before the migration, and returns if that fails.
+        # The old writer ends before the migration, and stays down if that fails.
         writer = "trap 'sleep 1; echo end >> /data/starts; exit' TERM; echo {} >> /data/starts; while sleep 0.1; do :; done"
         services["db"]["command"] = ["sh", "-c", writer.format("a")]
         allot("app", "import", save("moves.yml", file), "--wait")
         services["db"]["command"], services["migrate"]["command"] = ["sh", "-c", writer.format("b")], ["sh", "-c", "echo bad >> /data/starts; exit 1"]
         wait_for_text("/moves/db", "/data/starts", "m\nx\nm\na\n")
-        self.assertTrue(attempt("app", "import", save("moves.yml", file), "--wait")[0])
-        wait_for_text("/moves/db", "/data/starts", "m\nx\nm\na\nend\nbad\na\n")
+        code, said = attempt("app", "import", save("bad.yml", file), "--wait")
+        self.assertTrue(code and "/moves/db stays stopped" in said and "keeps running while" not in said, said)
+        self.assertIn("which has stopped. The step", attempt("app", "scale", "/moves/db", 2)[1])
+        self.assertIn("although the step /moves/migrate has failed", allot("app", "scale", "/moves/db", 2, "--force", "--dry-run"))
+        allot("app", "import", "moves.yml", "--wait")
+        wait_for_text("/moves/db", "/data/starts", "m\nx\nm\na\nend\nbad\nm\na\n")
         services["migrate"]["command"] = ["sh", "-c", "echo good >> /data/starts"]
-        allot("app", "import", save("moves.yml", file), "--wait")
-        wait_for_text("/moves/db", "/data/starts", "m\nx\nm\na\nend\nbad\na\nend\ngood\nb\n")
+        self.assertNotIn("although", allot("app", "import", save("moves.yml", file), "--wait"))
+        wait_for_text("/moves/db", "/data/starts", "m\nx\nm\na\nend\nbad\nm\na\nend\ngood\nb\n")
         allot("app", "rm", "/moves", "--group", "--wait")
 
     def test_a_removed_service_is_reachable_until_its_dependents_have_stopped(self):

@@ -123,3 +123,39 @@ pub(super) fn apply(service: &mut ComposeService, project: &Project<'_>, notes: 
         service.default_label(options::RESTART_ENDED, time);
     }
 }
+
+/// Names the running services that Compose would stop before a step, and that the framework does not.
+pub(super) fn note_overlaps(
+    services: &[ComposeService],
+    project: &Project<'_>,
+    notes: &ComposeWarnings,
+) {
+    let is_running = |it: &&ComposeService| {
+        project
+            .present
+            .apps
+            .get(&label(&it.name))
+            .is_some_and(|it| it.has_tasks)
+    };
+    for service in services
+        .iter()
+        .filter(|it| !it.awaited_steps.is_empty() && !it.is_step())
+        .filter(is_running)
+    {
+        let shares_data = |step: &ComposeService| {
+            !service.asks_for_overlap()
+                && step
+                    .written_sources()
+                    .any(|it| service.written_sources().any(|own| own.overlaps(&it)))
+        };
+        let mut steps = services
+            .iter()
+            .filter(|it| service.awaited_steps.contains(&label(&it.name)));
+        if let Some(step) = steps.find(|it| !shares_data(it)) {
+            notes.add(format!(
+                "services.{}: unlike under Compose, its old version keeps running while {} runs, and if that fails",
+                service.name, step.name
+            ));
+        }
+    }
+}

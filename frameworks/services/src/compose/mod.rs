@@ -182,21 +182,9 @@ pub(crate) fn convert(
     binds::attach(&mut apps, &project, &notes)?;
     volumes::attach(&mut apps, &project, &notes)?;
     volumes::check_renamed(&apps, &project, &notes)?;
+    defaults::note_overlaps(&apps, &project, &notes);
     for app in &mut apps {
         defaults::apply(app, &project, &notes);
-        if !app.awaited_steps.is_empty()
-            && project
-                .present
-                .apps
-                .get(&label(&app.name))
-                .is_some_and(|it| it.has_tasks)
-        {
-            notes.add(format!(
-                "services.{}: unlike under Compose, its old version keeps running during {}, unless it changes and both write the same volume or path",
-                app.name,
-                app.awaited_steps.join(" and ")
-            ));
-        }
         hazards::check(app, &project)?;
         templates::expand(app, &project, &notes);
     }

@@ -259,6 +259,7 @@ impl ServicesCore {
                     .iter()
                     .flat_map(|(id, it)| self.data_warnings_for(id, it)),
             );
+            warnings.extend(self.failed_step_warnings(&effective));
             self.data_warnings = Some(warnings);
         }
         if let Some(detail) = self.dry_run {
@@ -595,7 +596,10 @@ impl ServicesCore {
         let ids: Vec<Value> = numbers
             .iter()
             .filter_map(|number| self.deployments.get(number))
-            .map(|deployment| json!({ "id": deployment.id }))
+            .map(|deployment| match self.stop_message(deployment) {
+                Some(message) => json!({ "id": deployment.id, "allotStopped": message }),
+                None => json!({ "id": deployment.id }),
+            })
             .collect();
         ServicesResponse::json(
             409,

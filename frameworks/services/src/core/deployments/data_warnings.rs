@@ -1,5 +1,7 @@
 //! Names the data that a change destroys or leaves behind.
 
+use std::collections::BTreeSet;
+
 use crate::core::ServicesCore;
 use crate::core::app::AppDefinition;
 use crate::core::change::AppTarget;
@@ -31,6 +33,24 @@ impl ServicesCore {
             .into_iter()
             .chain(self.unmounted_warning(id, next))
             .collect()
+    }
+
+    /// Names the apps that a change runs although it does not repeat the failed step that they need.
+    pub(super) fn failed_step_warnings(&self, change: &[(AppId, AppTarget)]) -> Vec<Warning> {
+        let named = BTreeSet::from_iter(change.iter().map(|(id, _)| id.as_str()));
+        let warnings = change.iter().filter_map(|(id, target)| {
+            let AppTarget::Defined { app, .. } = target else {
+                return None;
+            };
+            let others = app.dependencies.iter().filter(|it| app.instances > 0 && !named.contains(it.as_str()));
+            let mut steps = others.filter_map(|it| Some(&self.apps.get(it.as_str())?.spec));
+            let step = steps.find(|it| !it.is_scheduled() && self.step_failure(it).is_some())?;
+            Some(warning(id, format!(
+                "runs this version although the step {} has failed, so its data may not be migrated; deploy a correction, or the earlier definitions of both",
+                step.id
+            )))
+        });
+        warnings.collect()
     }
 
     /// The persistent volumes of these instances, which are about to be destroyed.

@@ -63,7 +63,7 @@ impl ServicesCore {
                 .any(|own| old.written_sources().iter().any(|it| it.overlaps(own)))
     }
 
-    /// Whether a held app makes way for a step. It runs again if that fails.
+    /// Whether a held app makes way for a step. It stays stopped if that fails, as under Compose.
     pub(in crate::core) fn awaits_migration(&self, app: &AppId) -> bool {
         let deployment = self
             .held_apps
@@ -71,8 +71,7 @@ impl ServicesCore {
             .and_then(|_| self.deployment_of(app));
         let actions = deployment.into_iter().flat_map(Deployment::current);
         let mut steps = actions.filter_map(|it| self.apps.get(&it.app));
-        steps
-            .any(|it| self.migrates_data_of(&it.spec, app) && self.step_failure(&it.spec).is_none())
+        steps.any(|it| self.migrates_data_of(&it.spec, app))
     }
 
     /// The app whose old version must end before this step starts.
@@ -89,20 +88,18 @@ impl ServicesCore {
         })
     }
 
-    /// A step and the apps that it holds wait for the ends of each other's instances.
+    /// Lets the steps of a held app's deployment see that one of its instances has ended.
     pub(super) fn on_instance_removed(&mut self, app: &AppId) {
-        let is_step = |id: &AppId| self.apps.get(id).is_some_and(|it| it.spec.is_step());
-        let is_relevant =
-            !self.held_apps.is_empty() && (is_step(app) || self.held_apps.contains_key(app));
-        let changes = is_relevant
-            .then(|| self.deployment_of(app))
-            .flatten()
+        let deployment = self
+            .held_apps
+            .get(app)
+            .and_then(|_| self.deployment_of(app));
+        let current = deployment
             .into_iter()
-            .flat_map(|it| &it.changes);
-        let others = changes
-            .map(|it| &it.app)
-            .filter(|it| is_step(it) != is_step(app));
-        let others = Vec::from_iter(others.cloned());
-        self.dirty.extend(others);
+            .flat_map(Deployment::current)
+            .map(|it| &it.app);
+        let steps = current.filter(|id| self.apps.get(*id).is_some_and(|it| it.spec.is_step()));
+        let steps = Vec::from_iter(steps.cloned());
+        self.dirty.extend(steps);
     }
 }

@@ -57,7 +57,17 @@ impl ServicesCore {
 
     pub(in crate::core) fn stop_message(&self, deployment: &Deployment) -> Option<String> {
         let (_, cause) = self.stopping_apps(deployment).next()?;
-        Some(format!("{} {}", cause.headline, cause.next))
+        let mut apps = deployment.changes.iter().map(|it| &it.app);
+        let stopped = apps.find(|it| self.awaits_migration(it));
+        let stopped = stopped.map(|it| {
+            format!(" Until then, {it} stays stopped, because the step writes its data.")
+        });
+        Some(format!(
+            "{} {}{}",
+            cause.headline,
+            cause.next,
+            stopped.unwrap_or_default()
+        ))
     }
 
     /// An app's problem with its state, if its policies have left it in one.

@@ -152,7 +152,7 @@ impl ServicesCore {
             lines.push(format!("it starts when the old version of {writer} has stopped, because both write the same data"));
         }
         if self.awaits_migration(&app.id) {
-            lines.push("its old version stays stopped while a step migrates its data".to_owned());
+            lines.push("its old version stays stopped until the step that migrates its data succeeds; importing the earlier file starts it again".to_owned());
         }
         let awaited = self
             .instances_of(&app.id)
