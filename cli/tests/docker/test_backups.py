@@ -302,6 +302,7 @@ class Cluster(unittest.TestCase):
             allot("volume", "export", "split_data", "split.tar")
             allot("app", "scale", "/split/db", 0, "--wait")
         allot("node", "rm", "gone")
+        self.assertIn("waits for the volume split_data, which was on gone", allot("app", "import", "split.yml", "--dry-run"))
         with agent("apart", host.ROOT / "apart"):
             self.assertNotIn("also needs", allot("volume", "import", "split_logs", "split.tar", "--to", "two"))
             self.assertIn("also needs 0/split_logs, which is on two", allot("volume", "import", "split_data", "split.tar", "--to", "apart"))

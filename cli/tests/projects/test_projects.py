@@ -265,6 +265,13 @@ class Commands(Cluster):
             said = self.sh(f"git init -q; {git} commit -q --allow-empty -m a; id=$(submit -- sh go.sh); sleep 0.05; {change}; allot job wait $id")[1]
             self.assertEqual("checked out something else" in said, has_note, said)
 
+    def test_a_large_result_in_a_computed_directory_has_a_note(self):
+        self.write("go.sh", "mkdir -p data/clean; seq 300000 > data/clean/w1.dta")
+        for ignored, (text, has_note) in itertools.product(["*.dta", "data/"], [("d / f'w{y}.dta'", True), ("d / 'w1.dta'", True), ("'x.dta'", False)]):
+            self.write("use.sh", f": {text}")
+            said = self.sh(f"rm -rf data; echo '{ignored}' > .gitignore; allot run -- sh go.sh; allot run -- sh use.sh")[1]
+            self.assertEqual("earlier result data/clean/w1.dta" in said, has_note, said)
+
     def test_a_link_to_a_temporary_file_and_a_read_only_directory_have_a_note(self):
         self.write("go.sh", "d=$(mktemp -d); ln -s /bin/sh a; ln -s $d/o out; mkdir -m 555 fixed")
         for command in self.doors():

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use crate::command::any_value_of_variables;
 use crate::files::as_path;
 use crate::omission::{self, OmissionCause};
+use crate::result_mark;
 use crate::scripts::{commands, is_in_path};
 use crate::selection::Selection;
 
@@ -104,6 +105,29 @@ fn unsent_match(pattern: &str, selection: &Selection, start: &Path) -> Option<Pa
     })
 }
 
+/// An earlier result that is too large to send, and has one of these names in a computed directory.
+fn large_result(names: &BTreeSet<String>, selection: &Selection) -> Option<String> {
+    let bare = names.iter().filter(|it| !it.contains('/'));
+    let (patterns, plain): (Vec<_>, BTreeSet<_>) = (
+        bare.clone()
+            .filter(|it| it.contains('*'))
+            .take(PATTERNS_MAX)
+            .flat_map(|it| glob::Pattern::new(it))
+            .collect(),
+        bare.map(String::as_str).collect(),
+    );
+    let is_named = |name: &str| plain.contains(name) || patterns.iter().any(|it| it.matches(name));
+    let path = selection.omitted.keys().take(MATCHES_MAX).find(|path| {
+        (path.file_name().and_then(|it| it.to_str())).is_some_and(is_named)
+            && is_unsent(selection, path)
+            && result_mark::is_on(&selection.root.join(path))
+    })?;
+    Some(format!(
+        "the command may use the earlier result {0}, which is ignored and too large to send; if it reads, extends or deletes it, add `!/{0}` to .allotignore",
+        path.display()
+    ))
+}
+
 fn dangling_link(selection: &Selection) -> Option<String> {
     let links = selection
         .entries
@@ -159,4 +183,5 @@ pub(crate) fn note(texts: &[Vec<u8>], selection: &Selection, start: &Path) -> Op
             path.display()
         ))
     })
+    .or_else(|| large_result(&all, selection))
 }

@@ -285,6 +285,13 @@ fn note_loss(
                 .is_empty()
     };
     if present.places.values().any(waits) {
+        if let Some(place) = service.place(project).filter(|it| waits(it)) {
+            let hosts = Vec::from_iter(place.hosts.iter().cloned()).join(", ");
+            notes.add(format!(
+                "services.{} waits for {source}, which was on {hosts}; that node has left, so bring it back or restore the data",
+                service.name
+            ));
+        }
         return;
     }
     // The agent refuses to create the path of a service that still exists.

@@ -38,7 +38,8 @@ pub struct GroupStorage {
     pub(crate) places: BTreeMap<String, AppPlace>,
     /// The host paths that some agent declares as shared.
     pub(crate) shared_paths: BTreeSet<PathBuf>,
-    /// The host user of the team's named volumes. A framework of release 0.3.0 has none.
+    /// The host user of the team's named volumes. A framework of release 0.3.0 has none, and nor
+    /// does a caller who may not use the group's volumes.
     pub(crate) host_user: Option<String>,
     /// For each of those that an app of any group mounts, its agents with their hosts.
     pub(crate) needed_copies: BTreeMap<String, BTreeMap<String, String>>,
@@ -155,12 +156,22 @@ impl ServicesCore {
         group: &GroupId,
         caller: Option<&Caller>,
     ) -> GroupStorage {
-        let host_user = self.host_user_for(group, caller);
+        let (mut host_user, mut is_permitted) = (self.host_user_for(group, caller), true);
+        // The apps keep the host user of their volumes, whoever imports them.
+        if let Some(owner) = self
+            .host_user_of_volumes_in(group)
+            .filter(|it| **it != host_user)
+        {
+            is_permitted = caller.is_none_or(|it| it.may_run_as(owner).is_ok());
+            if is_permitted {
+                host_user.clone_from(owner);
+            }
+        }
         let mut storage = GroupStorage {
             needed_copies: self.needed_copies(&host_user),
             last_copies: self.last_copies(&host_user),
             written_paths: self.written_paths(caller),
-            host_user: Some(host_user),
+            host_user: is_permitted.then_some(host_user),
             ..GroupStorage::default()
         };
         let name_of = |id: &AppId| {

@@ -308,6 +308,11 @@ impl ServicesCore {
                 .filter(|it| !it.is_abandoned_by(app))
                 .map(|it| it.agent.as_str()),
         );
+        // An app waits while only a part of its data has moved.
+        let record = self.data_records.get(&app.id);
+        if record.is_some_and(|it| it.locations.iter().any(|it| !it.moved.is_empty())) {
+            return None;
+        }
         let mounted = app.mounted_sources();
         let is_separate = |it: &DataLocation| {
             !it.is_shared

@@ -11,7 +11,7 @@ use crate::core::ServicesCore;
 use crate::core::app::AppDefinition;
 use crate::core::constraint::ConstraintFields;
 use crate::core::data::{self, LocalSource};
-use crate::core::id::AppId;
+use crate::core::id::{AppId, GroupId};
 
 const PREFIX: &str = "named:";
 
@@ -91,6 +91,16 @@ impl DataLocation {
 }
 
 impl ServicesCore {
+    /// The host user who has all named volumes that the apps directly in a group have used.
+    pub(in crate::core) fn host_user_of_volumes_in(&self, group: &GroupId) -> Option<&String> {
+        let records = self
+            .data_records
+            .iter()
+            .filter(|(id, it)| id.group() == *group && !it.locations.is_empty());
+        let mut users = records.filter_map(|(_, it)| it.host_user.as_ref());
+        users.next().filter(|first| users.all(|it| it == *first))
+    }
+
     /// The host name of each agent on which an app has had local data.
     pub(crate) fn hosts_with_data(&self) -> BTreeMap<String, String> {
         let all = self.data_records.values().flat_map(|it| &it.locations);
