@@ -15,7 +15,7 @@ use crate::files::is_enclosed;
 /// The start of an archive.
 pub const MAGIC: [u8; 4] = *b"ARS1";
 pub(crate) const REMARK_NAME: &[u8] = b".allot-note";
-const RETIMED: &str = "its new time";
+const RETIMED: &str = "only the directory's new time";
 const REWRITTEN: &str = "it has its earlier contents and time";
 /// A header has two paths and the digests of one file of a project.
 const HEADER_LEN_MAX: u32 = 64 << 10;

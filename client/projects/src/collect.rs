@@ -8,6 +8,7 @@ use allotment_files::internal::{Draft, FileMode};
 use crate::archive::{self, ResultHeader};
 use crate::checkout::Checkout;
 use crate::files::FileStamp;
+use crate::place::ProjectPlace;
 use crate::resume::{INTERRUPTED_FILE, INTERRUPTED_REMARK};
 use crate::returned::ReturnedPaths;
 use crate::task::RESULTS_FILE;
@@ -85,6 +86,9 @@ impl Checkout {
     /// The entries of its archive.
     fn changes(&mut self, root: &File, returned: &ReturnedPaths) -> io::Result<Vec<ResultHeader>> {
         let mut changes = self.tree().changes(root, &[WHOLE])?;
+        if changes.iter().any(ResultHeader::is_hint) {
+            ProjectPlace::of(self.manifest()).drop_unknown_hints(&mut changes);
+        }
         returned.undo(root, self.manifest(), &mut changes);
         Ok(changes)
     }

@@ -10,6 +10,7 @@ use std::time::SystemTime;
 use rustix::fs::{AtFlags, Timespec, Timestamps, UTIME_OMIT};
 use serde::{Deserialize, Serialize};
 
+use crate::archive::ResultHeader;
 use crate::files::{self, FileStamp, as_path};
 use crate::manifest::{Manifest, ManifestEntry};
 use crate::notes::enumerate;
@@ -79,6 +80,9 @@ pub struct ProjectPlace {
     /// The agent's own files at paths that the command mentions, with their times before it.
     #[serde(default)]
     namesakes: Vec<(String, Option<SystemTime>)>,
+    /// A client of release 0.3.0 would report each hint as a file that does not come back.
+    #[serde(default)]
+    knows_hints: bool,
 }
 
 fn time_at(path: &str) -> Option<SystemTime> {
@@ -178,6 +182,7 @@ impl ProjectPlace {
         });
         Self {
             incomplete: incomplete.take(INCOMPLETE_MAX).collect(),
+            knows_hints: manifest.origin().is_some(),
             ..Self::default()
         }
     }
@@ -190,6 +195,11 @@ impl ProjectPlace {
             place.add_sandbox();
             place
         })
+    }
+
+    /// Removes the changes that only a later client than the user's understands.
+    pub fn drop_unknown_hints(&self, changes: &mut Vec<ResultHeader>) {
+        changes.retain(|it| self.knows_hints || !it.is_hint());
     }
 
     pub fn encode(&self) -> Vec<u8> {

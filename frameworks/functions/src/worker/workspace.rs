@@ -438,7 +438,8 @@ impl Workspace {
         patterns: &[Vec<u8>],
     ) -> io::Result<Vec<(JobFile, ResultHeader)>> {
         let scopes = Vec::from_iter(touched.iter().map(|it| bytes(it)));
-        let changes = self.tree.changes(&File::open(&self.directory)?, &scopes)?;
+        let mut changes = self.tree.changes(&File::open(&self.directory)?, &scopes)?;
+        self.place.drop_unknown_hints(&mut changes);
         self.touched = Some(touched);
         let is_wanted = |path: &Path| {
             let matches = |pattern: &Vec<u8>| {
