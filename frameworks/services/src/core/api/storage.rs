@@ -157,7 +157,7 @@ impl ServicesCore {
         caller: Option<&Caller>,
     ) -> GroupStorage {
         let (mut host_user, mut is_permitted) = (self.host_user_for(group, caller), true);
-        // The apps keep the host user of their volumes, whoever imports them.
+        // The apps keep the host user of their volumes, regardless of the caller.
         if let Some(owner) = self
             .host_user_of_volumes_in(group)
             .filter(|it| **it != host_user)
